@@ -8,31 +8,33 @@ from quorate.base.ranges import Count, Number, Text
 
 
 class Member(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A member of the cluster. Its identity is `id`; names, labels and addresses may change."""
+    """A member of the cluster. `id` identifies it; its name and addresses may change."""
 
     number: Number
-    """Small integer, from 1, never used twice in the life of the cluster: it names the member on the wire."""
+    """Names the member in messages. Numbers start at 1, and are never reused."""
     id: Text
-    """UUID, 32 hexadecimal digits."""
+    """A UUID, as 32 hexadecimal digits."""
     name: Text
     host: Text
-    """Replicas of a key never share a host while enough hosts exist."""
+    """The machine that runs the member. A key's replicas are on different hosts if there are enough hosts."""
     zone: Text
     weight: Count
     peer_address: Text
-    """host:port"""
+    """Where other members connect to this one, as host:port."""
     client_address: Text
     http_address: Text
     region: Text = ""
-    """Name of its data centre, if the cluster has several that are far apart (`regions.py`)."""
+    """The member's data centre, if the cluster spans several."""
 
 
 class Departed(msgspec.Struct, frozen=True):
-    """A member that was removed: it never comes back under this id."""
+    """A member that was removed. It can never rejoin under the same id."""
 
     number: Number
     id: Text
     owes_since_ms: Count = 0
-    """When (Unix milliseconds) it was removed, if it was out of reach then, or was said to have stopped for good, or
-    left with its whole region. Whenever it connects, it is let in to hand over what it holds, and for nothing else.
-    0: others have all of it."""
+    """The Unix time of its removal in milliseconds, if it may still hold the only copy of some writes; otherwise 0.
+
+    That is the case if it was unreachable, declared lost, or left with its whole region. Such a node may still connect,
+    but only to hand over its data.
+    """

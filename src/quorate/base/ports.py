@@ -1,11 +1,9 @@
-"""The ports: everything through which the core and the node touch the world.
+"""The ports: the interfaces through which a node reaches clocks, randomness, the network and the disk.
 
-Production puts uvloop, TCP, RocksDB and the system's clocks behind them; the simulator puts virtual time, a seeded
-network and an engine that forgets unsynced writes behind them, and runs the same code. A port is as small as its
-users allow. All calls are made from one thread, and every callback comes back on that thread.
+Production implements them with uvloop, TCP and RocksDB. The simulator runs the same node on virtual time, a seeded
+network, and an engine that forgets unsynced writes. All calls and callbacks run on one thread.
 
-Rejected: `asyncio` as the port itself (its timers with equal deadlines are not FIFO, and some of its primitives
-complete in set order, so equal seeds would give different traces).
+`asyncio` itself cannot serve as a port: it does not order timers with equal deadlines, so a seed would not replay.
 """
 
 from __future__ import annotations
@@ -21,26 +19,26 @@ from quorate.base.members import Departed, Member
 
 
 class Clock(Protocol):
-    """The two clocks of a machine. Durations only ever come from the monotonic one."""
+    """A machine's two clocks. Measure durations only with the monotonic one."""
 
     def wall_ms(self) -> int:
-        """Milliseconds since the Unix epoch; may jump in either direction."""
+        """Return the milliseconds since the Unix epoch. The value may jump in either direction."""
         ...
 
     def monotonic_ms(self) -> float:
-        """Milliseconds since some fixed moment; never goes back."""
+        """Return the milliseconds since an arbitrary fixed moment. The value never decreases."""
         ...
 
 
 class Rng(Protocol):
-    """Randomness. Seeded in the simulator, from the operating system in production."""
+    """A source of randomness: seeded in the simulator, and from the operating system in production."""
 
     def random(self) -> float:
-        """A float in [0, 1)."""
+        """Return a float in [0, 1)."""
         ...
 
     def below(self, bound: int) -> int:
-        """An integer in [0, bound)."""
+        """Return an integer in [0, bound)."""
         ...
 
     def token_bytes(self, size: int) -> bytes: ...
@@ -51,110 +49,105 @@ class Cancellable(Protocol):
 
 
 class Scheduler(Protocol):
-    """The loop: what runs next, and what runs later. Callbacks of equal deadline run in the order they were made."""
+    """The event loop. Callbacks with the same deadline run in the order in which they were scheduled."""
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Run `callback` in the next turn, after everything already due."""
+        """Run `callback` in the next iteration, after everything that is already due."""
         ...
 
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> Cancellable: ...
 
 
 class PeerHandler(Protocol):
-    """What a transport tells the node. Members are named by their number in the ring.
+    """The callbacks through which a transport reports to its node. Members are named by their numbers.
 
-    When two members connect, each greets the other and judges what it is told (`node.peers.incarnations`), before
-    `on_connected` and before any message.
+    When two members connect, they exchange greetings (`node.peers.incarnations`) before `on_connected` and any message.
     """
 
     @property
     def incarnation(self) -> int:
-        """Which incarnation of its store this node is: another number means another process, or another
-        store."""
+        """A number that changes whenever this node restarts or gets another store."""
         ...
 
     def greet(self, member: int) -> bytes:
-        """What to tell `member` when it connects."""
+        """Return the greeting to send to `member` when it connects."""
         ...
 
     def on_greeting(self, member: int, incarnation: int, greeting: bytes) -> str:
-        """`member`, in its `incarnation`, connects. Returns why it is refused; empty: it is not. Raises `PeerError`."""
+        """Check the greeting of a connecting member. Returns the reason to refuse it, or "". Raises `PeerError`."""
         ...
 
     def ask(self, member: int, answered: Callable[[bool], None]) -> None:
-        """Does `member` answer on its present connection? `answered` is called once; False if the connection ends."""
+        """Test whether `member` responds on its current connection. Calls `answered` once, with False if the connection
+        ends."""
         ...
 
     def on_displaced(self, reason: str) -> None:
-        """Another process lives with this node's identity, and is connected with the others; `reason` is for people."""
+        """Called when another process with this node's identity has taken its place. `reason` is for the operator."""
         ...
 
     def on_message(self, member: int, message: Any, age_ms: float) -> None:
-        """`message` came from `member`; it has waited about `age_ms` on the way (see `Transport`)."""
+        """Handle a `PeerMessage` from `member` that spent about `age_ms` in transit."""
         ...
 
     def on_connected(self, member: int) -> None: ...
 
     def on_disconnected(self, member: int) -> None:
-        """Everything outstanding towards `member` may be lost."""
+        """Called when the connection to `member` ends. Messages that were on their way to it may be lost."""
         ...
 
     def on_candidacy(self, message: Any, answer: Callable[[Any], None]) -> None:
-        """A node that holds the cluster's secret, and is no member, asks to become one; `answer` at once, or never."""
+        """Handle the `Candidacy` of a node that holds the cluster secret and asks to join. Call `answer` immediately or
+        never."""
         ...
 
     def on_removed(self, reason: str) -> None:
-        """A member refused this node by name, because it was removed from the cluster; `reason` is for people."""
+        """Called when a member reports that this node was removed from the cluster. `reason` is for the operator."""
         ...
 
 
 class Transport(Protocol):
-    """Messages to other members: unreliable, unordered across reconnects, never duplicated by TCP but so by retries.
+    """Sends messages to other members. Messages can be lost, and can be reordered across reconnections.
 
-    A frame carries its sender's monotonic time; the receiver keeps the smallest difference it saw to its own clock
-    and calls what exceeds it the frame's *age*. Deadlines in messages are remaining times, so a request that lay
-    in a buffer is recognised as expired without synchronised clocks.
+    Requests carry their remaining time, and the transport reports how long each was in transit (`net.age`). So a node
+    can drop expired requests without synchronised clocks.
     """
 
     def send(self, member: int, message: Any) -> bool:
-        """Queue `message` for the frame that leaves at the end of this turn.
+        """Queue a `PeerMessage` for the frame that leaves at the end of this iteration of the event loop.
 
-        False if there is no connection or its buffer is full: then nothing was sent, and nothing will be.
+        Returns False, and never sends the message, if there is no connection or its buffer is full.
         """
         ...
 
     def connected(self, member: int) -> bool: ...
 
     def heard_ms(self, member: int) -> float:
-        """When anything last came from `member` over its present connection, as `Clock.monotonic_ms` tells time.
-
-        Minus infinity if there is no connection.
-        """
+        """Return the monotonic time at which bytes last arrived from `member`, or minus infinity if it is not
+        connected."""
         ...
 
     def exchanged(self, member: int) -> tuple[int, int]:
-        """How many frames went to `member`, and came from it, since this process began."""
+        """Return the numbers of frames sent to and received from `member` since this process started."""
         ...
 
     def waiting_bytes(self, member: int) -> int:
-        """About how much was sent to `member`, and has not left."""
+        """Return the approximate number of bytes that are queued for `member`."""
         ...
 
     def set_members(
         self, members: Sequence[Member], departed: Sequence[Departed] = (), lingering: Sequence[int] = ()
     ) -> None:
-        """The members to stay connected with (this node itself is skipped); others are disconnected.
+        """Stay connected to `members`, apart from this node itself, and disconnect all other peers.
 
-        `departed`: who was removed and is refused by that name. `lingering`: numbers of those among them that may be
-        connected all the same, for as long as this says so: they may have something to hand over.
-        A member that this node does not know yet, with a number above all that it knows, is let in once it has proved
-        that it holds the secret: it brings a newer ring.
+        The `departed` are refused as removed, except those in `lingering`, which may still have data to hand over. A
+        peer with a higher number than any known one is admitted once it authenticates, because it brings a newer ring.
         """
         ...
 
 
 class Space(IntEnum):
-    """Separate ordered key spaces of one engine; a batch may span them and is atomic over all."""
+    """The separate, ordered key spaces of an engine. A batch is atomic even if it spans several."""
 
     DATA = 0
     META = 1
@@ -162,39 +155,39 @@ class Space(IntEnum):
 
 
 class Witness(IntEnum):
-    """What the machine's memory says of a store that is opened again. It outlives processes, and no restart."""
+    """Whether a reopened store is the latest state, judging by a note that survives a process but not a reboot."""
 
     AGREES = 0
-    """The store is where its last incarnation left it."""
+    """The store is as the node's last process left it."""
     SILENT = 1
-    """Unknown: the machine went down, or the store was moved, copied, or restored on another machine."""
+    """Unknown: the machine has rebooted, or the store was moved, copied, or restored on another machine."""
     DISAGREES = 2
-    """The store was set back: it has come further than this, or has lived on since."""
+    """The store is an older copy: the node has already run past this state."""
 
 
 class OpenReport(msgspec.Struct, frozen=True):
     """What an engine found when it was opened."""
 
     fresh: bool
-    """The store was created just now: it holds nothing, whatever it may have held in an earlier incarnation."""
+    """True if the store was just created. It is empty, whatever the node may have held before."""
     clean: bool
-    """The last user closed it properly (true for a fresh one)."""
+    """True if the store was closed properly, or is new."""
     may_have_lost_writes: bool
-    """Writes may be missing: the machine went down (not merely the process), the log was torn, or this is a copy of a
-    store that was in use."""
+    """True if writes may be missing: the machine crashed, the log was torn, or the store was copied while in use."""
     witness: Witness = Witness.AGREES
-    """Whether this is the latest state of the store at all."""
+    """Whether the store is its own latest state, or an older copy."""
 
 
 WriteOperation = tuple[Space, bytes, bytes | None]
-"""(space, key, value); a value of None deletes the key."""
+"""One write in a batch: (space, key, value). A value of None deletes the key."""
 
 
 class Pin(Protocol):
-    """`Space.DATA` as it was at one moment. It keeps that moment's memory and files until it is closed."""
+    """A snapshot of `Space.DATA`. It holds on to memory and files until it is closed."""
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with start ≤ key < end, in key order. The next scan ends this one. May raise `StorageError`."""
+        """Yield the pairs with start ≤ key < end, in key order. Starting another scan ends this one. May raise
+        `StorageError`."""
         ...
 
     def close(self) -> None: ...
@@ -203,9 +196,8 @@ class Pin(Protocol):
 class Engine(Protocol):
     """An ordered key-value store on this node's disk. Every method may raise `StorageError`.
 
-    `write` returns when the batch would survive a kill of the process; `sync` reports when it would survive the loss
-    of power. A failed `write` or `sync` leaves it undefined which operations of the batch are stored: the caller
-    fences the node.
+    After `write` returns, the batch survives a killed process. After `sync` completes, it survives a power cut. If
+    either fails, it is undefined which operations were stored, and the caller must put the node in read-only mode.
     """
 
     @property
@@ -214,15 +206,16 @@ class Engine(Protocol):
     def get(self, space: Space, key: bytes) -> bytes | None: ...
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
-        """As `get` for each key. Cheaper, most of all for keys that are near each other."""
+        """Return the value of each key, or None. This is cheaper than separate gets, especially for neighbouring
+        keys."""
         ...
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with start ≤ key < end, in key order or `reverse`, as they were when the scan began."""
+        """Yield the pairs with start ≤ key < end as they were when the scan began, in key order or in `reverse`."""
         ...
 
     def pin(self) -> Pin:
-        """Raises `Overloaded` if earlier pins hold too much memory."""
+        """Take a snapshot. Raises `Overloaded` if earlier snapshots hold too much memory."""
         ...
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
@@ -230,17 +223,17 @@ class Engine(Protocol):
         ...
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
-        """Bring everything written so far to the disk without blocking the loop, then call `done` on the loop."""
+        """Flush all earlier writes to the disk in the background, and then call `done` on the event loop."""
         ...
 
     def data_bytes(self) -> int:
-        """About how many bytes the records take: for people, and for plans."""
+        """Return the approximate size of the stored records, for reports and plans."""
         ...
 
     def free_fraction(self) -> float:
-        """The share of the file system that is still free, 0.0 to 1.0; cheap, may be a second old.
+        """Return the fraction of the file system that is free. The value may be a second old.
 
-        Raises `StorageError` if the store's directory is not there any more, or has become read-only.
+        Raises `StorageError` if the store's directory has disappeared or has become read-only.
         """
         ...
 

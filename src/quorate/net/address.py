@@ -1,7 +1,4 @@
-"""Addresses of peers: `host:port`, `[IPv6]:port`.
-
-Only the form is checked; resolving a host name is the adapter's business.
-"""
+"""Parses and formats network addresses: `host:port` and `[IPv6]:port`. Host names are not resolved here."""
 
 from __future__ import annotations
 
@@ -16,9 +13,9 @@ _PASSWORD_IN_URL = re.compile(r"(?<=://)\S*(?=@)|(?<=[?&]password=)[^\s&]+", re.
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """(host, port) of `host:port`; an IPv6 address stands in brackets.
+    """Split `host:port` into host and port. An IPv6 address must be in brackets.
 
-    Raises `CallerError` if `address` is not of that form. The error shows no text that may be a password.
+    Raises `CallerError` for any other form. The error omits text that could be a password.
     """
     if _MAY_HOLD_PASSWORD.search(address):
         raise CallerError(
@@ -30,7 +27,7 @@ def split_address(address: str) -> tuple[str, int]:
     if bracketed:
         host = host[1:-1]
     if not colon or not host or (":" in host and not bracketed):
-        shown = "this" if colon else repr(address)  # After a colon may come a password.
+        shown = "this" if colon else repr(address)  # The text after a colon could be a password.
         raise CallerError(f"{shown} is not an address: write host:port, with an IPv6 host in brackets")
     if not (port.isascii() and port.isdigit() and len(port) <= _PORT_DIGITS_MAX and 0 < int(port) <= PORT_MAX):
         raise CallerError(f"the address of {host!r} has no port between 1 and {PORT_MAX} after its last colon")
@@ -38,10 +35,10 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def join_address(host: str, port: int) -> str:
-    """The inverse of `split_address`."""
+    """Format a host and a port as `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def without_passwords(message: str) -> str:
-    """`message` without the credentials in its URLs, for errors and log lines that repeat what a person has typed."""
+    """Remove the credentials from the URLs in `message`, so that errors and logs can repeat a user's input."""
     return _PASSWORD_IN_URL.sub("***", message)

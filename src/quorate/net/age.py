@@ -1,16 +1,12 @@
-"""How long a frame was on the way, without synchronised clocks.
+"""Estimates how long a frame was in transit, without synchronised clocks.
 
-Sender and receiver have monotonic clocks of unknown offset. The difference (received − sent) is that offset plus the
-delay of this frame; the smallest difference seen is taken for the offset plus the least possible delay, and what a
-frame exceeds it by is its *age*: the time it lay in a buffer, a stalled loop or a slow network. So a request whose
-remaining time is shorter than its age is known to be expired (the paper's deadlines, SOSP 2007 §2.2, are the caller's).
+Each frame carries its sender's monotonic time. The difference to the receiver's clock is an unknown offset plus the
+frame's delay. The smallest difference seen so far serves as the baseline, and a frame's *age* is the amount by which it
+exceeds that: the time that it spent in buffers or a stalled event loop. A request that is older than its remaining time
+has expired, and can be dropped.
 
-Clocks drift apart, so the smallest difference may not stand for ever: it rises by `DRIFT` of the time that passes,
-which covers two oscillators and two NTP slews at once. The price is that a queue that stays full is under-reported by
-1 ms a second. Rejected: the minimum over a window (two states to explain, and it forgets the truth all at once).
-
-Also rejected: deadlines by the wall clock (they need synchronised clocks), and pings (they measure the ping, not the
-frame in the queue).
+Clocks drift, so the baseline rises by `DRIFT` as time passes. As a result, the age in a queue that stays full is
+underestimated by 1 ms per second.
 """
 
 from __future__ import annotations
@@ -19,11 +15,12 @@ from math import inf
 from typing import Final
 
 DRIFT: Final = 0.001
-"""Milliseconds by which the smallest difference rises per millisecond: 1000 ppm."""
+"""How fast the baseline rises: 1,000 ppm, which covers two oscillators and two NTP corrections."""
 
 
 class FrameAge:
-    """The estimate for one connection. A new connection begins anew, so a peer's restart cannot mislead it."""
+    """Estimates the age of frames on one connection. Each connection starts afresh, so a peer's restart cannot mislead
+    it."""
 
     __slots__ = ("_received_ms", "_smallest_ms")
 
@@ -32,9 +29,10 @@ class FrameAge:
         self._received_ms = 0.0
 
     def of(self, sent_ms: float, received_ms: float) -> float:
-        """The age in ms (≥ 0) of a frame sent at `sent_ms` of its sender's clock, received at `received_ms` of ours.
+        """Return the age in milliseconds of a frame sent at `sent_ms` (the sender's clock) and received at
+        `received_ms` (ours).
 
-        `received_ms` must not go back from call to call.
+        `received_ms` must never decrease between calls.
         """
         smallest_ms = self._smallest_ms + (received_ms - self._received_ms) * DRIFT
         difference_ms = received_ms - sent_ms

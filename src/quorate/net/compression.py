@@ -1,8 +1,7 @@
-"""Frames between regions are compressed, since the line is long and often paid for by the byte.
+"""Compresses frames between regions, where bandwidth is scarce and often billed.
 
-A compressed body begins as zlib's streams do, with a byte that no list of messages begins with. So the receiver needs
-no flag, and either side may send bodies as they are: small ones, and those of values that are compressed already, which
-cost time and save nothing.
+A compressed body starts with zlib's header byte, which no list of messages starts with. So the receiver needs no flag,
+and the sender can skip bodies that are small or do not shrink.
 """
 
 from __future__ import annotations
@@ -14,17 +13,17 @@ from quorate.base.errors import PeerError
 from quorate.net.framing import BODY_BYTES_MAX, Body
 
 COMPRESSED: Final = 0x78
-"""The first byte. As the first of messages it would be the number 120."""
+"""The first byte of a compressed body. In msgpack it would be the integer 120, which is not a list."""
 _LEVEL: Final = 1
 _BYTES_MIN: Final = 256
 _WORTH: Final = 0.9
-"""A body that keeps more of its size is sent as it is …"""
+"""A body is sent uncompressed unless it shrinks to this fraction of its size."""
 _PASSED_OVER: Final = 31
-"""… and so are as many after it."""
+"""After a body that did not shrink, this many more are sent without trying."""
 
 
 class Compressor:
-    """For the bodies that one side of a connection sends."""
+    """Compresses the bodies that one side of a connection sends."""
 
     __slots__ = ("_passed_over",)
 
@@ -32,7 +31,7 @@ class Compressor:
         self._passed_over = 0
 
     def shrink(self, body: bytes) -> bytes:
-        """`body`, compressed if that is worth it."""
+        """Return `body`, compressed if that saves enough."""
         if len(body) < _BYTES_MIN:
             return body
         if self._passed_over:
@@ -46,7 +45,7 @@ class Compressor:
 
 
 def expanded(body: Body) -> bytes:
-    """What was compressed; raises `PeerError` if it is more than a frame may hold, or nothing that was compressed."""
+    """Decompress `body`. Raises `PeerError` if it is invalid, or expands to more than a frame may hold."""
     stream = zlib.decompressobj()
     try:
         whole = stream.decompress(body, BODY_BYTES_MAX)

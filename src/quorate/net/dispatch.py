@@ -1,7 +1,6 @@
-"""Messages of peers to their handlers: replies to the operation whose number they carry, the rest by their type.
+"""Routes each arriving message to its handler: a reply by its request id, any other message by its type.
 
-What no node of this cluster would send raises `PeerError` before any handler sees it, and costs its sender the
-connection (see `arrivals`).
+A message that fails its checks raises `PeerError` before any handler sees it, and the transport closes the connection.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ Check = Callable[[Any], None]
 
 
 class Dispatch:
-    """What a node does with each message that arrives."""
+    """One node's table of message handlers and checks."""
 
     __slots__ = (
         "_checks",
@@ -36,24 +35,25 @@ class Dispatch:
     )
 
     def __init__(self, pending: Mapping[int, Operation], checks: Checks) -> None:
-        """`pending`: the requests in flight by number (`requests.RequestTable`)."""
+        """`pending` is `RequestTable.pending`: the operations in flight, by request id."""
         self._pending = pending
         self._standard_checks = checks
         self._checks: dict[type, Check] = {}
         self._handlers: dict[type, Handler] = {}
         self._screened: dict[type, Handler] = {}
-        """The handlers of messages that are looked at by somebody else first."""
+        """The original handlers of the message types that `screen` has wrapped."""
         self.newcomers: dict[int, bool] = {}
-        """Connected peers that are no members for this node (`newcomers`)."""
+        """The connected peers that are not members in this node's ring (`node.peers.newcomers`)."""
         self.refuses_newcomer: Callable[[int, Any, float], bool] = _refuse_nothing
-        """Called with their messages: true, and the message goes no further."""
+        """Called with each message from one of `newcomers`. If it returns True, the message is not handled."""
         self.replier = 0
-        """Whose reply is being handled, or was last."""
+        """The member that sent the current or most recent reply."""
         self.reply_age_ms = 0.0
-        """How long the reply that is being handled was under way beyond the least (see `net.age`)."""
+        """The time that the current reply spent in transit, beyond the minimum (see `net.age`)."""
 
     def register(self, handlers: Mapping[type, Handler]) -> None:
-        """Message type → handler; a type is handled by one."""
+        """Set the handlers of these message types, and enable the checks that they declare. A type can have only one
+        handler."""
         assert self._handlers.keys().isdisjoint(handlers)
         self._handlers.update(handlers)
         for kind in handlers:
@@ -69,9 +69,9 @@ class Dispatch:
         self._checks[kind] = check
 
     def screen(self, kinds: Iterable[type], refuses: Callable[[int, Any], bool]) -> None:
-        """From now on, hand messages of these kinds on only if `refuses(member, message)` is false, until `unscreen`.
+        """Until `unscreen`, drop messages of these `kinds` for which `refuses(member, message)` is true.
 
-        So the handlers themselves, some of which are hot, need not ask.
+        This spares their handlers a check on the hot path.
         """
         self.unscreen()
         for kind in kinds:
@@ -83,7 +83,7 @@ class Dispatch:
         self._screened = {}
 
     def deliver(self, member: int, message: PeerMessage, age_ms: float) -> None:
-        """`message` came from `member` and was `age_ms` on its way. Raises `PeerError`."""
+        """Check and handle a message from `member` that spent `age_ms` in transit. Raises `PeerError`."""
         kind = type(message)
         check = self._checks.get(kind)
         if check is not None:
@@ -96,7 +96,7 @@ class Dispatch:
         handler(member, message, age_ms)
 
     def on_reply(self, member: int, message: Any, age_ms: float) -> None:
-        """The handler of replies; one that nobody waits for any more is dropped."""
+        """Pass a reply to the operation that waits for it. A reply to a finished operation is dropped."""
         operation: Any = self._pending.get(message.id)
         if operation is not None:
             if type(message) not in operation.reply_kinds:

@@ -1,6 +1,6 @@
-"""Shares the event loop between peers' background requests and everything else.
+"""Shares the event loop between peers' background requests and all other work.
 
-Dozens of such requests can arrive in one frame. Answered in one turn, they would hold up every client for as long.
+Dozens of such requests can arrive in one frame. Handling them all in one iteration would delay every client.
 """
 
 from __future__ import annotations
@@ -16,20 +16,21 @@ SLICE_MAX_MS: Final = 50.0
 
 
 class FairShare:
-    """Handles messages in order. Each turn handles one, and more for as long as the rest of the last turn took.
+    """Handles queued messages in order, in slices.
 
-    So on a busy node they get about half of the time, and clients cannot outrun them.
+    Each slice handles at least one message, and lasts as long as the other work since the previous slice. On a busy
+    node, the queue therefore gets about half of the time.
     """
 
     def __init__(self, ports: Ports) -> None:
         self._ports = ports
         self._waiting: deque[tuple[Handler, int, Any, float]] = deque()
-        """(handler, sender, message, when it was sent by this node's monotonic clock)"""
+        """The queue of (handler, sender, message, time of sending by this node's monotonic clock)."""
         self._yielded_ms: float | None = None
-        """When the loop was left to other work; None while no slice is scheduled."""
+        """When the last slice ended. None while no slice is scheduled."""
 
     def add(self, handler: Handler, member: int, message: Any, age_ms: float) -> None:
-        """Beyond `WAITING_MAX`, the message is dropped, and its sender's request times out."""
+        """Queue a message. If `WAITING_MAX` are already waiting, drop it; its sender's request then times out."""
         if len(self._waiting) >= WAITING_MAX:
             self._ports.count("expired_requests_dropped")
             return

@@ -1,20 +1,15 @@
-"""Frames: where one begins and ends in a stream of bytes.
+"""Cuts a stream of bytes into frames.
 
-A frame is a 4-byte big-endian length of what follows it, 8 bytes of the sender's monotonic time (a big-endian
-IEEE double, milliseconds), and a body. Handshake frames have the same shape as those that carry messages, so the
-receiver's estimate of the sender's clock (`age.py`) begins with the very first one.
+A frame is a 4-byte big-endian length of the rest, the sender's monotonic time in milliseconds (a big-endian double),
+and a body. Handshake frames have the same format, so the estimate of the sender's clock (`age`) starts with the first
+one.
 
 Invariants:
-- A length is judged as soon as its four bytes are there, before anything it announces is waited for or stored, so a
-  stranger can make the reader hold `limit_bytes` and one chunk, never what the stranger declares.
-- Every byte is copied at most twice, however the stream is cut: a chunk that holds whole frames is sliced in place,
-  and a frame that spans chunks grows in one bytearray, whose growth is amortised.
-- A bytearray from which a body was sliced is never resized: bodies are views into it, and a logged traceback may
-  keep one alive.
-
-Rejected: a list of chunks joined at the end (a peer that trickles single bytes would be stored fortyfold), joining on
-every arrival (quadratic for a value of megabytes), a length as varint (saves two bytes, costs a loop), and an integer
-of whole milliseconds for the time (loopback round trips are a twentieth of one).
+- A length is checked as soon as its four bytes arrive. A peer can make the reader hold at most `limit_bytes` and one
+  chunk, whatever length it declares.
+- Each byte is copied at most twice. Whole frames are sliced out of their chunk, and a frame that spans chunks grows in
+  one bytearray.
+- A bytearray is never resized after a body was sliced from it, because a logged traceback may keep that view alive.
 """
 
 from __future__ import annotations
@@ -31,12 +26,12 @@ _LENGTH_BYTES: Final = 4
 _TIME_BYTES: Final = _HEADER.size - _LENGTH_BYTES
 HEADER_BYTES: Final = _HEADER.size
 BODY_BYTES_MAX: Final = FRAME_BYTES_MAX - _TIME_BYTES
-"""The largest body that a frame holds: the limits are on what the length field says."""
+"""The size of the largest body. The frame limit also counts the timestamp."""
 SENT_MS_MAX: Final = 1e15
-"""No monotonic clock shows more (30 thousand years); also refuses infinities and NaN."""
+"""The largest valid timestamp, about 30,000 years. Comparing with it also rejects infinity and NaN."""
 
 _VIEW_BYTES_MIN: Final = 8 * 1024
-"""A smaller body is copied out of its chunk, which is faster than making a view of it."""
+"""Smaller bodies are copied out of their chunk, which is faster than creating a memoryview."""
 
 Body = bytes | bytearray | memoryview
 
@@ -44,15 +39,15 @@ _unpack_header: Final = _HEADER.unpack_from
 
 
 def frame_header(body_bytes: int, sent_ms: float) -> bytes:
-    """The 12 bytes that go before a body of `body_bytes` bytes, sent at `sent_ms` of the sender's monotonic clock."""
+    """Return the 12-byte header for a body of `body_bytes` that is sent at the monotonic time `sent_ms`."""
     return _HEADER.pack(_TIME_BYTES + body_bytes, sent_ms)
 
 
 class FrameReader:
-    """Cuts a stream into frames.
+    """Cuts one stream into frames.
 
-    `limit_bytes` bounds the length field and may be changed at any time, also between two frames of one chunk: it is
-    small until the peer is known.
+    `limit_bytes` bounds a frame's length. It is small until the peer is authenticated, and may change between two
+    frames of the same chunk.
     """
 
     __slots__ = ("_held", "limit_bytes")
@@ -63,13 +58,14 @@ class FrameReader:
 
     @property
     def held_bytes(self) -> int:
-        """Bytes of a frame that is not complete yet."""
+        """The number of buffered bytes of an incomplete frame."""
         return len(self._held)
 
     def frames(self, chunk: bytes) -> Iterator[tuple[float, Body]]:
-        """(sent_ms, body) of every frame that `chunk` completes; take them all before the next chunk.
+        """Yield (sent_ms, body) for each frame that `chunk` completes. Consume all of them before passing the next
+        chunk.
 
-        Raises `PeerError` if what arrived cannot be a frame; the reader must not be used afterwards.
+        Raises `PeerError` on an invalid frame, after which the reader must not be used.
         """
         data: bytes | bytearray = chunk
         if self._held:
@@ -93,7 +89,7 @@ class FrameReader:
             self._hold(data, at)
 
     def _hold(self, data: bytes | bytearray, at: int) -> None:
-        """Keep what follows `at`, the beginning of a frame; judge its length if that much of it is known."""
+        """Buffer the incomplete frame that starts at `at`, and check its length if that has arrived."""
         if data is not self._held:
             self._held = bytearray(memoryview(data)[at:])
         elif at:

@@ -1,54 +1,32 @@
-"""The handshake: two nodes prove to each other who they are, and that they belong to one cluster, before any message.
+"""The handshake in which two nodes prove their identities and their membership of one cluster.
 
     dialer                                  acceptor
-      Hello  (who I am, nonce)         →      judges it
-      judges it                        ←      Hello  (who I am, nonce)
-      Proof  (HMAC of the transcript)  →      checks it, counts the dialer as known
-      checks it, counts it as known    ←      Welcome (HMAC of the transcript)
+      Hello  (identity, nonce)         →      checks it
+      checks it                        ←      Hello  (identity, nonce)
+      Proof  (HMAC of the transcript)  →      verifies it
+      verifies it                      ←      Welcome (HMAC of the transcript)
 
-Either side may answer `Refusal` (a code and a reason for people) instead, and closes. Proof and Welcome also carry a
-greeting: what each side remembers of the others' stores. The handshake passes it on; who has it judges it, and may
-refuse the peer for it (`refuse`).
+Either side may send a `Refusal` instead, and close. Proof and Welcome also carry an opaque *greeting*, which the node
+may reject (`node.peers.incarnations`).
 
-Who may come in, beside the members that both sides know alike:
+Besides known members, two kinds of peer are admitted:
 
-- a *candidate*: a dialer with the number `CANDIDATE`, which is no member yet and may not even know the cluster's id. It
-  takes any member that proves the secret, and learns the id from its hello (`peer_cluster_id`). Nodes that are about to
-  found a cluster are candidates that answer as well, but only other candidates.
-- a *newcomer*: a number above all that this side knows. Numbers are given in ascending order and never twice, so it can
-  only be a member of a newer ring than ours. It brings that ring, or it never could.
+- A *candidate* has the number `CANDIDATE`, and wants to join or to found a cluster. It may not know the cluster's id.
+- A *newcomer* has a higher number than any that this node knows. Numbers only grow, so it belongs to a newer ring.
 
-Members prove to each other that they have the membership key, which nodes get with the ring when they have become
-members. Where one of the two is a candidate, both prove the cluster secret (`node.membership.secrets`). So whoever
-knows the secret alone can ask to join, and nothing else. While a cluster changes its secrets, a node accepts two of
-each: a dialer proves both, and the acceptor answers by the one that it knows as well.
+Two members prove the membership key. If either side is a candidate, both prove the cluster secret instead, so that
+secret only allows asking to join (`node.membership.secrets`). During a rotation, the dialer proves both the old and the
+new key, and the acceptor answers with one that it knows.
 
-Each HMAC-SHA256 covers the prover's role, the encrypted channel, and the exact bytes of both hellos: both nonces, both
-identities, the cluster id and the version ranges. Hence a recorded proof is worthless (fresh nonces), a proof reflected
-to its maker is worthless (roles differ), a proof relayed between two other members is worthless (identities), and
-nobody in between can talk the two down to an older version. The dialer proves first, so a stranger who merely connects
-is given nothing to guess the secret from.
+Each HMAC-SHA256 covers the prover's role, the exact bytes of both hellos, and the acceptor's TLS certificate (as in RFC
+5929). So a proof cannot be replayed, reflected, relayed or downgraded, and TLS needs no certificate authority. The
+dialer proves first, so merely connecting yields nothing to guess a key from. A fake acceptor does receive one proof
+from a candidate, which is why the cluster secret must be long and random.
 
-The channel is named by the certificate that the acceptor has shown in the TLS handshake (as in RFC 5929). A relay can
-only show another one, since it lacks the private key, and then the two sides compute different HMACs. So TLS needs no
-authority to encrypt and to protect all that follows (`adapters.transport.tls`).
+Some refusals make a node stop for good, such as the news of its removal. They are sent only after the dialer's proof,
+and carry an HMAC (`HandshakeRefused.proven`).
 
-The secret must be long and random: an acceptor that is an impostor receives one proof that it could test guesses
-against. Only a candidate gives such a proof; the membership key cannot be guessed.
-
-Refused by name: another cluster, a node that was removed and comes back, a member that the ring does not know or knows
-under another id, a second process with the identity of one that is connected, a wrong secret, no common wire version,
-and ourselves.
-
-A node that learns of its removal stops for good, and so does a copy that runs beside its original. So that must come
-from a member: it is told after the dialer's proof, with an HMAC over the refusal (`HandshakeRefused.proven`). Other
-refusals are not proven; they are for people to read.
-
-The layout of `Hello` never changes except by new fields at its end, in any wire version, so that two versions can
-always at least tell each other why they part.
-
-Rejected: a port of their own for candidates (another address to configure and to guard, for the same proof of the same
-secret).
+`Hello` only ever gains fields at its end, so any two releases can at least tell each other why they are incompatible.
 """
 
 from __future__ import annotations
@@ -70,7 +48,7 @@ NONCE_BYTES: Final = 32
 REASON_CHARACTERS_MAX: Final = 400
 MACS_MAX: Final = 2
 CANDIDATE: Final = 0
-"""The number of a node that is no member yet."""
+"""The member number that a node uses until it has joined."""
 _CODE_CHARACTERS_MAX: Final = 64
 _NAME_CHARACTERS_MAX: Final = 128
 _REFUSAL: Final = "quorate refusal"
@@ -82,7 +60,7 @@ class Role(Enum):
 
 
 class RefusalCode(StrEnum):
-    """Why a connection is refused; the value travels on the wire."""
+    """The reason for refusing a connection. The values are sent on the wire."""
 
     WRONG_CLUSTER = "wrong cluster"
     UNKNOWN_MEMBER = "unknown member"
@@ -94,47 +72,50 @@ class RefusalCode(StrEnum):
     SELF = "connected to itself"
     PROTOCOL = "not the protocol"
     RUNNING = "copy of a running node"
-    """The peer is a copy: an earlier process with its identity is connected, and answers."""
+    """The peer is a copy of a node: a process with its identity started earlier, and is still connected."""
     DISPLACED = "displaced by a later start"
-    """A later process with the peer's identity is connected, and answers."""
+    """A process with the peer's identity started later, and is still connected."""
     STORE = "store refused"
-    """What the peer remembers of the others' stores does not fit."""
+    """The peer's greeting contradicts what this node knows about the members' stores."""
 
 
 _PROVEN: Final = (RefusalCode.REMOVED, RefusalCode.RUNNING, RefusalCode.DISPLACED)
-"""What ends a node."""
+"""The refusals that make a node stop, and therefore carry an HMAC."""
 
 
 class Credentials(NamedTuple):
-    """What a node proves, and accepts; of each the newest last, and during a rotation the one before it."""
+    """The keys that a node proves and accepts. Each tuple has two during a rotation, the newest last."""
 
     secrets: tuple[bytes, ...]
-    """The cluster's."""
+    """The cluster secrets, used when either side is a candidate."""
     membership_keys: tuple[bytes, ...] = ()
-    """A candidate has none."""
+    """The keys used between members. A candidate has none."""
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """Who a node says it is."""
+    """What a node states about itself in its `Hello`."""
 
     cluster_id: str
-    """Empty: a candidate that does not know it yet."""
+    """Empty for a candidate that does not know the cluster's id yet."""
     number: int
-    """Member number, or `CANDIDATE`."""
+    """The member number, or `CANDIDATE`."""
     id: str
-    """UUID, 32 hexadecimal digits."""
+    """The node's UUID, as 32 hexadecimal digits."""
     name: str
     wire_version: int = FEATURE_LEVEL_MAX
-    """The highest feature level that its program supports."""
+    """The highest feature level that the node's release supports."""
     wire_version_min: int = FEATURE_LEVEL_MIN
-    """The feature level of its cluster: it refuses programs that do not support it."""
+    """The feature level of the node's cluster. Peers that do not support it are refused."""
     incarnation: int = 0
-    """Of its store; 0: it has none."""
+    """The incarnation of the node's store, or 0 if it has no store."""
     wall_ms: int = 0
-    """Its clock as the handshake begins; 0: it does not say. For people who look for wrong clocks."""
+    """The node's wall clock at the start of the handshake, or 0. It is used only to diagnose wrong clocks."""
     admits_lower_levels: bool = False
-    """Admit a member whose program supports this level, and whose ring is below `FEATURE_LEVEL_MIN`. If the members
-    decided on the level, it has only missed that ring. If they were migrated, it has rings that they cannot use."""
+    """True to admit a member that supports this feature level although its ring is below `FEATURE_LEVEL_MIN`.
+
+    That is safe if the cluster voted to raise its level, because the member has only missed that ring. It is not safe
+    if the cluster was migrated.
+    """
 
 
 class Hello(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -152,7 +133,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 class Proof(msgspec.Struct, array_like=True, frozen=True, tag=2):
     macs: list[bytes]
-    """One for each key that the dialer accepts."""
+    """One HMAC for each key that the dialer accepts."""
     greeting: bytes = b""
 
 
@@ -165,7 +146,7 @@ class Refusal(msgspec.Struct, array_like=True, frozen=True, tag=4):
     code: str
     reason: str
     mac: bytes = b""
-    """Proves that a member refuses; empty before the dialer has proved itself."""
+    """Proves that the refusal comes from a member. Empty until the dialer has proved itself."""
 
 
 _HandshakeFrame = Hello | Proof | Welcome | Refusal
@@ -174,11 +155,11 @@ _decode: Final = msgspec.msgpack.Decoder(_HandshakeFrame).decode
 
 
 class HandshakeRefused(PeerError):
-    """The connection ends here.
+    """The handshake has failed, and the connection must close.
 
-    `code` is a `RefusalCode` value (or, if the peer sent it, any text); `number` is the member that the peer claims
-    to be, None if it did not say; `answer` is the frame body to send before closing, None if it was the peer who
-    refused; `proven` says that this peer has proved to hold the cluster's secret.
+    `code` is a `RefusalCode`, or any text if the peer sent it. `number` is the member that the peer claims to be, if it
+    said so. `answer` is the frame body to send before closing, or None if the peer refused. `proven` is true if the
+    peer's refusal has a valid HMAC.
     """
 
     def __init__(self, code: str, reason: str, number: int | None, answer: bytes | None, proven: bool = False) -> None:
@@ -199,14 +180,13 @@ class _State(Enum):
 
 
 class Handshake:
-    """One side of one handshake. Frame bodies in, frame bodies out; `peer` is set once the other side is known.
+    """One side of a handshake. It takes and returns frame bodies, and sets `peer` once the other side is authenticated.
 
-    `credentials` has what both sides have to prove. `nonce` is `NONCE_BYTES` of fresh randomness. `members` is the ring
-    as this node knows it (it may hold this node), `departed` who was removed from it. `expected` is the number of the
-    member that was dialled; an acceptor expects nobody in particular, and neither does a candidate.
+    `members` and `departed` come from this node's ring. `nonce` is `NONCE_BYTES` of fresh randomness. `expected` is the
+    number of the member that was dialled; it is None for an acceptor or a candidate. `greet(number)` returns the
+    greeting for a member.
 
-    A `peer` that is no member of `members` has a number above all of them, or `CANDIDATE`; of such a one only number,
-    id and name are known. `greet(number)` gives the greeting for a member.
+    If the peer is a candidate or a newcomer, `peer` has only a number, an id and a name.
     """
 
     def __init__(
@@ -225,21 +205,20 @@ class Handshake:
         assert (expected is not None) == (role is Role.DIALER and identity.number != CANDIDATE)
         self.peer: Member | None = None
         self.peer_cluster_id = ""
-        """Of the peer's hello; proven once `peer` is set."""
+        """The cluster id in the peer's hello. It is authenticated once `peer` is set."""
         self.version = 0
-        """The highest feature level that both support, once the peer's hello has arrived."""
+        """The highest feature level that both sides support, once the peer's hello has arrived."""
         self.peer_level = 0
         """The feature level of the peer's ring, once its hello has arrived. It means nothing for a candidate."""
         self.peer_incarnation = 0
-        """Of its hello; proven once `peer` is set."""
+        """The incarnation in the peer's hello. It is authenticated once `peer` is set."""
         self.peer_wall_ms = 0
-        """The same."""
         self.peer_greeting = b""
         self._role = role
         self._identity = identity
         self._credentials = credentials
         self._keys: tuple[bytes, ...] = ()
-        """Those that the two may prove; once the peer has proved one, that one alone."""
+        """The keys that the two sides may prove. Once the peer has proved one, only that one remains."""
         self._members = members
         self._expected = expected
         self._departed = departed
@@ -262,15 +241,18 @@ class Handshake:
         return self._state is _State.DONE
 
     def start(self, channel: bytes = b"") -> bytes | None:
-        """The body to send first, if this side speaks first. `channel` names what the frames go through: the same on
-        both sides, unless there is somebody in between."""
+        """Return the first body to send, or None if the peer speaks first.
+
+        `channel` identifies the TLS connection. It differs between the two sides if a third party relays the
+        connection.
+        """
         self._channel = channel
         return self._hello if self._role is Role.DIALER else None
 
     def receive(self, body: Body) -> bytes | None:
-        """Take one frame body; returns the body to answer with, if any. Afterwards look at `done` and `peer`.
+        """Handle one frame body, and return the body to answer with, if any. Check `done` and `peer` afterwards.
 
-        Raises `HandshakeRefused`; the handshake is over then.
+        Raises `HandshakeRefused`, which ends the handshake.
         """
         assert self._state not in {_State.DONE, _State.FAILED}, "the handshake is over"
         try:
@@ -280,7 +262,7 @@ class Handshake:
             raise
 
     def refuse(self, code: RefusalCode, reason: str) -> HandshakeRefused:
-        """What an acceptor refuses a peer with that has proved itself, instead of the welcome."""
+        """Return the refusal that an acceptor sends to an authenticated peer in place of the welcome."""
         assert self.done and self._role is Role.ACCEPTOR
         return self._refused(code, reason)
 
@@ -338,7 +320,7 @@ class Handshake:
         self.peer, self.peer_greeting, self._state = self._claimant, greeting, _State.DONE
 
     def _greeting(self) -> bytes:
-        """Candidates have no store to speak of, and are told nothing."""
+        """Return the greeting for the peer. It is empty if either side is a candidate."""
         assert self._claimant is not None
         return (
             self._greet(self._claimant.number)
@@ -360,7 +342,8 @@ class Handshake:
             )
 
     def _check_level(self, hello: Hello) -> None:
-        """Quorate 0.10 supports `FEATURE_LEVEL_MIN`, but also runs clusters below it. A candidate has no level yet."""
+        """Refuse a peer below `FEATURE_LEVEL_MIN`, which Quorate 0.10 can be. For a candidate, the supported level
+        counts."""
         level = hello.wire_version if hello.number == CANDIDATE else hello.wire_version_min
         if level < FEATURE_LEVEL_MIN and not self._identity.admits_lower_levels:
             raise self._refused(
@@ -370,7 +353,7 @@ class Handshake:
             )
 
     def _check_cluster(self, hello: Hello) -> None:
-        """Only a candidate may know no cluster; its peer is then held to its own."""
+        """Refuse a peer of another cluster. Only a candidate may leave the cluster id empty."""
         ours = self._identity
         if ours.number == hello.number == CANDIDATE:
             return
@@ -384,7 +367,8 @@ class Handshake:
             )
 
     def _check_identity(self, hello: Hello) -> Member:
-        """Who `hello` claims to be, if that one is let in once it has proved it; a removed one is refused then."""
+        """Return the member that `hello` claims to be, or refuse it. A removed dialer is refused later, after its
+        proof."""
         ours = self._identity
         if hello.id == ours.id:
             raise self._refused(RefusalCode.SELF, f"the address leads back to {ours.name} itself: correct the address")
@@ -414,7 +398,7 @@ class Handshake:
         return member
 
     def _check_member(self, hello: Hello, member: Member | None) -> None:
-        """`member` is who has the claimed number in our ring; it must be the one that claims it."""
+        """Refuse the peer unless it is `member`, the node that has the claimed number in this node's ring."""
         ours, name = self._identity, _printable(hello.name)
         if member is None and hello.number != ours.number:
             raise self._refused(
@@ -445,7 +429,8 @@ class Handshake:
         return hmac.digest(key, prover.value + self._transcript, "sha256")
 
     def _check_macs(self, macs: Sequence[bytes], prover: Role) -> None:
-        """One of them must be made with a key that this side accepts; from now on the two go by that one."""
+        """Refuse the peer unless one of `macs` was made with a key that this side accepts. Use only that key from now
+        on."""
         for key in self._keys[::-1]:
             expected = self._mac(key, prover)
             if any(hmac.compare_digest(mac, expected) for mac in macs[:MACS_MAX]):
@@ -468,7 +453,7 @@ class Handshake:
 
     def _refused(self, code: RefusalCode, reason: str) -> HandshakeRefused:
         reason = reason[:REASON_CHARACTERS_MAX]
-        # Who has proved nothing is given nothing to guess the secret from.
+        # An HMAC sent to an unauthenticated peer would let it test guesses of the key.
         proves = code in _PROVEN and self._state in (_State.AWAIT_PROOF, _State.DONE)
         mac = self._refusal_mac(self._keys[0], code, reason) if proves else b""
         return HandshakeRefused(code, reason, self._claimed, _encode(Refusal(code, reason, mac)))
@@ -501,5 +486,5 @@ def _hello(identity: Identity, nonce: bytes) -> Hello:
 
 
 def _printable(text: str, characters_max: int = _NAME_CHARACTERS_MAX) -> str:
-    """A stranger's text, safe for a log line: bounded, and without control characters."""
+    """Make a peer's text safe for logs, by truncating it and replacing control characters."""
     return "".join(c if c.isprintable() else "?" for c in text[:characters_max])

@@ -1,12 +1,11 @@
-"""The requests in flight, and the one timer that all of them share.
+"""The table of requests in flight, and the single timer wheel that they share.
 
-An operation is opened under a number that its messages carry, and looked up by that number when a reply comes. Time
-is kept in ticks of a wheel: each tick holds the numbers that want to be looked at then. Completing an operation only
-removes it from the table; its number in the wheel finds nothing and is dropped. So a request costs no timer and no
-cancellation, and an operation may be late by one tick, never early. One that raises an error holds up no other: the
-error comes out when all have had their turn.
+Each operation gets a request id, which its messages carry and its replies repeat. Each slot of the wheel lists the ids
+that are due at that tick. Finishing an operation only removes it from the table, and its id in the wheel is skipped
+later. So a request needs no timer of its own, which would cost 0.8 µs more. A reminder can be one tick late, but never
+early.
 
-Rejected: a loop timer for each request (0.8 µs more, and a heap that grows with cancelled entries).
+If an operation raises an exception, the others still run, and the exception is raised afterwards.
 """
 
 from __future__ import annotations
@@ -20,33 +19,33 @@ from quorate.base.ports import Clock, Rng, Scheduler
 
 TICK_MS: Final = 10.0
 STALL_TICKS: Final = 15
-"""A turn of the wheel that skips more ticks was held up by a stall of this node."""
-AGED_TURNS: Final = 2
-"""Operations that were open so many turns ago are no longer young: most are answered by then."""
+"""If the timer skips more ticks than this, the node has stalled."""
+AGED_TICKS: Final = 2
+"""An operation counts as aged after the timer has fired this many times. Most are answered before then."""
 
 
 class Operation(Protocol):
-    """Something in flight that messages and time act upon."""
+    """A request in flight that waits for replies or for a timer."""
 
     @property
     def reply_kinds(self) -> tuple[type, ...]:
-        """The types of the replies that it waits for. Another one costs its sender the connection."""
+        """The reply types that the operation accepts. A peer that sends another type is disconnected."""
         ...
 
     def on_time(self) -> None:
-        """The moment asked for with `RequestTable.remind` has come."""
+        """Called when the delay given to `RequestTable.open` or `remind` has passed."""
         ...
 
     def on_disconnected(self, member: int) -> None:
-        """What was sent to `member` and not yet answered may be lost."""
+        """Called when the connection to `member` ends. Unanswered requests to it may be lost."""
         ...
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        """(member that owes this operation an answer, when it was asked); only asked for when no longer young."""
+        """Return (member, time of the request) for each answer that is outstanding. Called only on aged operations."""
         ...
 
     def on_silent(self, member: int) -> None:
-        """`member` says nothing at all: ask somebody else if that is worth it."""
+        """Called when `member` has stopped responding, so that the operation can ask another replica."""
         ...
 
 
@@ -55,24 +54,24 @@ def _nothing(now_ms: float, late_ms: float) -> None:
 
 
 class RequestTable:
-    """Number → operation, and the wheel.
+    """The operations in flight by request id, and their timer wheel.
 
-    `on_stall(now_ms)` is called before any reminder that a stall made late, `on_turn(now_ms, late_ms)` after the
-    reminders of each turn, which came `late_ms` after its time.
+    `on_stall(now_ms)` is called before any reminder that a stall has delayed. `on_tick(now_ms, late_ms)` is called
+    after the reminders each time the timer fires, with the time by which it was late.
     """
 
     __slots__ = (
         "_clock",
         "_due_ms",
-        "_marks",
         "_next_id",
         "_on_stall",
-        "_on_turn",
+        "_on_tick",
+        "_recent_ids",
+        "_rotation",
         "_running",
         "_scheduler",
         "_started_ms",
         "_tick",
-        "_turns",
         "_wheel",
         "pending",
     )
@@ -83,33 +82,33 @@ class RequestTable:
         scheduler: Scheduler,
         rng: Rng,
         on_stall: Callable[[float], None],
-        on_turn: Callable[[float, float], None] = _nothing,
+        on_tick: Callable[[float, float], None] = _nothing,
     ) -> None:
         self._clock = clock
         self._on_stall = on_stall
-        self._on_turn = on_turn
+        self._on_tick = on_tick
         self._scheduler = scheduler
         self.pending: dict[int, Operation] = {}
         self._wheel: dict[int, list[int]] = {}
-        # From a random number: a reply to a process that was killed must mean nothing to its next incarnation.
+        # Ids start at a random number, so that a reply to an earlier process matches no request of this one.
         self._next_id = rng.below(1 << 48)
-        self._turns = 0
+        self._rotation = 0
         self._tick = 0
         self._started_ms = 0.0
         self._running = False
         self._due_ms = 0.0
-        self._marks: deque[int] = deque(maxlen=AGED_TURNS)
-        """The latest number at each of the last turns, oldest first."""
+        self._recent_ids: deque[int] = deque(maxlen=AGED_TICKS)
+        """The highest request id at each of the last few ticks, oldest first."""
 
     def open(self, operation: Operation, remind_ms: float) -> int:
-        """Number `operation`, and call its `on_time` after `remind_ms`."""
+        """Add `operation`, and return its request id. Its `on_time` is called after `remind_ms`."""
         self._next_id = number = self._next_id + 1
         self.pending[number] = operation
         self.remind(number, remind_ms)
         return number
 
     def open_batch(self, batch: Operation, count: int, remind_ms: float) -> int:
-        """As `open`, and give `batch` the next `count` numbers as well, with the same reminder."""
+        """Add `batch` as `open` does, and also reserve the next `count` request ids for it."""
         number = self.open(batch, remind_ms)
         slot = self._slot(remind_ms)
         for _ in range(count):
@@ -119,19 +118,19 @@ class RequestTable:
         return number
 
     def operations(self, numbers: list[int]) -> Iterator[Operation]:
-        """Those of `numbers` that are open. Each is looked up only when it is needed, so the table may change."""
+        """Yield the operations among `numbers` that are still open. The table may change during the iteration."""
         for number in numbers:
             operation = self.pending.get(number)
             if operation is not None:
                 yield operation
 
     def next_turn(self) -> int:
-        """A number that goes round: what spreads reads over replicas.
+        """Return the next value of a counter that spreads reads over replicas.
 
-        Not a request number: a get takes one of those as well, so that of two replicas it would always ask the same.
+        Request ids would not do: a get would advance them by two, and always choose the same one of two replicas.
         """
-        self._turns += 1
-        return self._turns
+        self._rotation += 1
+        return self._rotation
 
     def remind(self, number: int, delay_ms: float) -> None:
         """Call `on_time` of operation `number` after `delay_ms`, if it is still open."""
@@ -142,7 +141,7 @@ class RequestTable:
             self._running = True
             self._started_ms = self._clock.monotonic_ms()
             self._tick = 0
-            self._turn_later(self._started_ms)
+            self._schedule_tick(self._started_ms)
         due = self._tick + math.ceil(delay_ms / TICK_MS) + 1
         slot = self._wheel.get(due)
         if slot is None:
@@ -163,20 +162,21 @@ class RequestTable:
             raise failure
 
     def aged(self) -> Iterator[Operation]:
-        """The operations that are no longer young, oldest first. The table must not change meanwhile."""
-        marks = self._marks
-        if len(marks) < AGED_TURNS:
+        """Yield the operations that have been open for `AGED_TICKS`, oldest first. The table must not change during the
+        iteration."""
+        recent_ids = self._recent_ids
+        if len(recent_ids) < AGED_TICKS:
             return
         for number, operation in self.pending.items():
-            if number > marks[0]:
+            if number > recent_ids[0]:
                 return
             yield operation
 
-    def _turn_later(self, now_ms: float) -> None:
+    def _schedule_tick(self, now_ms: float) -> None:
         self._due_ms = now_ms + TICK_MS
-        self._scheduler.call_later(TICK_MS, self._turn)
+        self._scheduler.call_later(TICK_MS, self._advance)
 
-    def _turn(self) -> None:
+    def _advance(self) -> None:
         now_ms = self._clock.monotonic_ms()
         now = int((now_ms - self._started_ms) / TICK_MS)
         if now - self._tick > STALL_TICKS:
@@ -192,11 +192,11 @@ class RequestTable:
                     except Exception as error:
                         failure = error
         try:
-            self._on_turn(now_ms, now_ms - self._due_ms)
+            self._on_tick(now_ms, now_ms - self._due_ms)
         finally:
-            self._marks.append(self._next_id)
+            self._recent_ids.append(self._next_id)
             if self.pending:
-                self._turn_later(now_ms)
+                self._schedule_tick(now_ms)
             else:
                 self._wheel.clear()
                 self._running = False

@@ -1,4 +1,4 @@
-"""What the coroutines of a node wait for: timers, admission and answers of peers. `base.steps` runs them."""
+"""Awaitable timers and combinators for a node's coroutines, which `base.steps` runs."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ T = TypeVar("T")
 
 
 def survive(ports: Ports, coroutine: Coroutine[Any, Any, object]) -> Wait[None]:
-    """Wait until `coroutine` has ended, be it by an error: for a loop that goes on all the same.
+    """Wait until `coroutine` ends, even with an exception, so that a background loop can continue after a failed step.
 
-    The error comes out as if the coroutine had been `run` by itself.
+    The exception is still raised to the event loop.
     """
 
     def start(resume: Callable[[None], None]) -> None:
@@ -34,7 +34,7 @@ def survive(ports: Ports, coroutine: Coroutine[Any, Any, object]) -> Wait[None]:
 
 
 def pause(ports: Ports, delay_ms: float) -> Wait[None]:
-    """Wait for `delay_ms`; 0: until the next turn of the loop."""
+    """Wait for `delay_ms`. A delay of 0 waits for the next iteration of the event loop."""
 
     def start(resume: Callable[[None], None]) -> None:
         if delay_ms > 0:
@@ -46,7 +46,7 @@ def pause(ports: Ports, delay_ms: float) -> Wait[None]:
 
 
 def admission(ports: Ports, background: BackgroundAdmission, operations: int) -> Wait[None]:
-    """Wait until so many operations of background work have been admitted (see `base.admission.background`)."""
+    """Wait until the budget for background work admits this many `operations`."""
 
     def start(resume: Callable[[None], None]) -> None:
         left = operations
@@ -65,7 +65,8 @@ def admission(ports: Ports, background: BackgroundAdmission, operations: int) ->
 
 
 def together(waits: Iterable[Wait[T]]) -> Wait[list[T]]:
-    """Start all of `waits` and wait for every one; their values in the same order. The caller bounds how many."""
+    """Start all `waits`, and return their results in order once all have finished. The caller must bound their
+    number."""
 
     def start(resume: Callable[[list[T]], None]) -> None:
         started = list(waits)

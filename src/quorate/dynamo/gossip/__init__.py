@@ -1,4 +1,10 @@
-"""TODO.
+"""Gossip and failure detection: what a node knows about the other members (the paper's §4.8).
 
-Pure modules: `failure_detector`, `gossip`, `lost_contacts`, `messages`, `silence`.
+Read `peers` first: requests use it to choose whom to ask. Its opinions come from `failure_detector` and `silence`,
+which `health` drives. `gossip` is the protocol that spreads members' states, and `gossiper` runs it. `gather` and
+`answers` send one question to several members.
+
+A node's opinion of a peer is local and temporary. It changes the order of requests, but never the membership.
+
+Pure modules: `failure_detector`, `gossip`, `messages`, `silence`.
 """

@@ -15,7 +15,7 @@ from quorate.net.messages import PeerMessage
 
 
 def answer(peers: Peers, member: int, question: Callable[[int], PeerMessage], timeout_ms: float) -> Wait[Any]:
-    """Ask `member` the message that `question(id)` makes; its reply, or None if none came in time."""
+    """Send `question(id)` to `member`, and wait for its reply. The result is None if none arrives in time."""
 
     def start(resume: Callable[[Any], None]) -> None:
         ask(peers, [member], question, timeout_ms, lambda found: resume(found.get(member)))
@@ -26,7 +26,7 @@ def answer(peers: Peers, member: int, question: Callable[[int], PeerMessage], ti
 def answers(
     peers: Peers, members: Sequence[int], question: Callable[[int], PeerMessage], timeout_ms: float
 ) -> Wait[Answers]:
-    """Ask all `members` the message that `question(id)` makes; what came in time."""
+    """Send `question(id)` to all `members`, and wait for the replies that arrive in time."""
     return Wait(lambda resume: ask(peers, members, question, timeout_ms, resume))
 
 
@@ -40,10 +40,10 @@ def answers_until(
     hedge_ms: float = 0,
     ask_self: Callable[[PeerMessage, Callable[[PeerMessage], None]], None] | None = None,
 ) -> Wait[Answers]:
-    """As `answers`, but it ends as soon as they are enough.
+    """Send `question(id)` to `members`, and wait until the replies satisfy `is_enough` or no more can arrive.
 
-    With `hedge_ms`, each member is asked only when the one before it has failed, or has been silent for that long.
-    With `ask_self`, `members` may include this node.
+    With `hedge_ms`, each member is asked only after the previous one has failed or has been silent for that long. With
+    `ask_self`, `members` may include this node.
     """
 
     def start(resume: Callable[[Answers], None]) -> None:

@@ -1,33 +1,21 @@
-"""The failure detector: which peers answer, as this node alone has seen it from its own requests (SOSP 2007, §4.8.3).
+"""The failure detector: this node's own opinion of its peers, based on the answers to its requests (§4.8.3).
 
-Suspicion, not a switch. Every answer and every failure of a request moves a decaying ratio; a peer whose requests
-mostly fail is *suspected*, which means asked last and replaced by a fallback in a put, and never more than that: being
-down is an opinion of this node, not a change of membership. A peer without a connection is *down*.
+A peer can be:
 
-Members may be a hundred milliseconds apart, so every judgement goes by how much longer an answer took than the peer's
-*distance*: the shortest round trip of the last `DISTANCE_WINDOW_MS` or more. A peer that is far is no worse for it,
-and one that is near and begins to take as long is found as if all were near. Distances up to `NEAR_MS` are left out of
-account, so that a cluster in one place pays nothing for them.
+- *down*: there is no connection.
+- *suspected*: most of its recent requests have timed out. It is asked last, and a fallback replaces it in puts. One
+  answer clears the suspicion. Suspicion never changes membership.
+- *slow*: it takes many times as long as the other peers. Reads ask it late, and writes still go to it. Load that slows
+  all peers equally makes none of them slow.
+- *silent*: it owes answers and sends nothing at all (see `silence`).
 
-A peer whose answers take many times as long as those of the others is *slow*: it is asked late in reads, and still
-written to, so that its latency stays known. It is told by comparison, so load that slows all alike
-makes nobody slow. A peer that owes answers and says nothing at all is *silent* long before it is suspected, and asked
-last as well (see `silence`).
+Peers may be 100 ms apart, so each judgement first subtracts the peer's *distance*: its shortest recent round trip. An
+average would not do, because a peer that slows down would just appear to move away.
 
-There are no heartbeats between healthy peers that are near: traffic is the evidence. Probes are due only towards peers
-that do not answer or are slow, to suspects at intervals that double, so that a recovered peer is noticed without
-traffic; and now and then towards the farther ones, which reads avoid, so that their distance stays known.
+Healthy, near peers exchange no heartbeats, because requests are better evidence than an idle link. Probes go only to
+the peers that reads avoid. Timeouts during a stall of this node are not counted.
 
-A node that is sick itself sees everybody fail. So the detector is told of its own stalls, and counts no timeout of a
-request that was in flight during one.
-
-Invariants: state is a function of what was reported and of `now_ms`, which is always an argument; success clears
-suspicion at once, because an answer is proof; memory is one small object a peer. An answer costs two additions, since
-there are three of them for every put; the decay is done for all at once by `tick`.
-
-Rejected: phi-accrual over heartbeat arrivals (it measures an idle link, not whether requests succeed), and a fixed
-count of timeouts (a busy peer that fails one in a hundred would be down all the time, an idle one never), and the
-average latency for the distance (a peer that is getting slower would move away, and never be found slow).
+Every put reports three answers, so reporting one only updates a few numbers. `tick` applies the decay to all peers.
 """
 
 from __future__ import annotations
@@ -39,41 +27,41 @@ from typing import Final, Literal, NamedTuple
 from quorate.dynamo.gossip.silence import Silence
 
 HALF_LIFE_MS: Final = 1_000.0
-"""After this long an observation weighs half."""
+"""The time after which an answer or a timeout counts half as much."""
 FAILURES_MIN: Final = 3.0
-"""Decayed failures that must have been seen before a peer is suspected at all."""
+"""The decayed number of timeouts that a peer must reach before it can be suspected."""
 SUSPICION_RATIO: Final = 0.5
 SLOW_MS: Final = 250.0
-"""An answer that took so much longer than its distance neither clears a suspicion nor speaks against one: its request
-was given up long ago."""
+"""An answer that is this much later than the peer's distance does not count as a success: its request has been given
+up."""
 RELATIVELY_SLOW: Final = 8.0
-"""A peer is slow if its latency, without its distance, is so many times that of the faster half of the peers …"""
+"""A peer is slow if its latency, less its distance, is this many times the median of all peers."""
 RELATIVELY_SLOW_MIN_MS: Final = 10.0
-"""… and at least this."""
+"""A peer whose latency, less its distance, is below this is never slow."""
 TICK_INTERVAL_MS: Final = 100.0
 PROBE_INTERVAL_MIN_MS: Final = 100.0
 PROBE_INTERVAL_MAX_MS: Final = 5_000.0
 LATENCY_WEIGHT: Final = 0.05
 BEING_FILLED_MS: Final = 2_000.0
-"""For so long after a peer's last word that it is being filled it is not asked first."""
+"""Reads avoid a peer for this long after it has reported that it is bootstrapping."""
 DISTANCE_WINDOW_MS: Final = 30_000.0
-"""A path that has become longer is believed after one to two of these without a faster answer. Until then the peer is
+"""A longer round trip becomes the peer's new distance after one or two such windows. Until then, the peer counts as
 slow."""
 NEAR_MS: Final = 5.0
-"""Up to this a distance is left out of account in all judgements but the order to ask."""
+"""Distances up to this affect only the order in which peers are asked."""
 FARTHER: Final = 2.0
-"""A peer is farther than another if even its fastest answer takes so many times as long as the other usually does …"""
+"""A peer ranks as farther than another if its fastest answer takes this many times the other's usual latency."""
 FARTHER_MIN_MS: Final = 2.0
-"""… and so much longer."""
+"""A peer ranks as farther than another only if its fastest answer also takes at least this much longer."""
 JITTER: Final = 1.25
-"""On a long way answers usually take up to so many times the distance."""
+"""Answers from a distant peer usually take up to this many times its distance."""
 DISTANT_PROBE_INTERVAL_MS: Final = 1_000.0
 
 State = Literal["up", "suspected", "down"]
 
 
 class PeerView(NamedTuple):
-    """What people see of the detector's opinion of one peer."""
+    """The detector's opinion of one peer, for status reports."""
 
     state: State
     reason: str
@@ -103,16 +91,16 @@ class _Peer:
         self.failures = 0.0
         self.latency_ms = 0.0
         self.distance_ms = inf
-        """The shortest round trip since the beginning of the window before this one; infinite: it never answered."""
+        """The shortest round trip in the current and the previous window. Infinite until the peer answers."""
         self.least_ms = inf
-        """The same of this window."""
+        """The shortest round trip in the current window."""
         self.probe_interval_ms = PROBE_INTERVAL_MIN_MS
         self.probed_at_ms = now_ms
         self.reason = "not connected yet"
 
 
 class FailureDetector:
-    """Opinions about peers, by member number. Unknown peers are down."""
+    """Tracks the health of peers, by member number. Unknown peers are down."""
 
     def __init__(self) -> None:
         self._peers: dict[int, _Peer] = {}
@@ -121,21 +109,21 @@ class FailureDetector:
         self._window_began_ms = 0.0
         self._silence = Silence()
         self.silent: dict[int, bool] = self._silence.peers
-        """The peers that owe answers and say nothing, or did so just now; always the same dictionary."""
+        """The peers that are silent, or were a moment ago. This dictionary is updated in place."""
         self.being_filled: dict[int, float] = {}
-        """The peers that are being filled, and answer some reads by saying so → until when that is assumed."""
+        """The peers that are bootstrapping, each with the time until which that is assumed."""
         self.slow: dict[int, int] = {}
-        """The peers that are slow by comparison; as of the last tick."""
+        """The peers that were much slower than the others at the last tick."""
         self.distant: dict[int, float] = {}
-        """The peers that are not near → for how long an answer of theirs may be under way."""
+        """The expected round trip of each peer that is farther away than `NEAR_MS`."""
         self.farther: dict[int, int] = {}
-        """The peers that clearly take longer than the nearest ones, for their distance or because they are slow → the
-        place of their group in the order to ask them, from 1; as of the last tick."""
+        """The peers that clearly take longer than the nearest ones, each with its rank (from 1) in the order of
+        asking."""
         self.suspects: dict[int, bool] = {}
-        """The suspected and connected peers: what the hot path looks at, empty in a healthy cluster."""
+        """The connected peers that are suspected. Empty in a healthy cluster."""
 
     def on_connected(self, peer: int, now_ms: float) -> None:
-        """A connection with `peer` is there: start with a clean slate."""
+        """Note a new connection to `peer`, and discard all earlier observations of it."""
         state = self._peers[peer] = _Peer(now_ms)
         state.connected = True
         state.reason = ""
@@ -153,7 +141,7 @@ class FailureDetector:
         self._silence.forget(peer)
 
     def forget(self, peer: int) -> None:
-        """It is no member any more."""
+        """Discard all state of a peer that has left the cluster."""
         self._peers.pop(peer, None)
         self.suspects.pop(peer, None)
         self.slow.pop(peer, None)
@@ -163,7 +151,7 @@ class FailureDetector:
         self._silence.forget(peer)
 
     def on_answer(self, peer: int, latency_ms: float, weight: int = 1) -> None:
-        """`peer` answered a request `latency_ms` after it was sent; it stands for `weight` requests."""
+        """Record that `peer` answered after `latency_ms`. The answer stands for `weight` requests."""
         state = self._peers.get(peer)
         if state is None:
             return
@@ -179,14 +167,14 @@ class FailureDetector:
 
     def _come_nearer(self, peer: int, state: _Peer, distance_ms: float) -> None:
         if state.distance_ms < inf:
-            # The way is shorter than it was, also for the answers that the average is of.
+            # The average was measured over a longer path, so shorten it by the same amount.
             state.latency_ms = max(distance_ms, state.latency_ms - (state.distance_ms - distance_ms))
         elif distance_ms > NEAR_MS:
             self.distant[peer] = JITTER * distance_ms
         state.distance_ms = distance_ms
 
     def on_result(self, peer: int) -> None:
-        """`peer` answered, in time, a request that it could not do alone: that says nothing of its own latency."""
+        """Record a success without a latency, for a forwarded request whose duration depended on other nodes too."""
         state = self._peers.get(peer)
         if state is not None:
             state.successes += 1.0
@@ -201,7 +189,7 @@ class FailureDetector:
         del self.suspects[peer]
 
     def on_timeout(self, peer: int, waited_ms: float, now_ms: float) -> None:
-        """A request to `peer`, sent `waited_ms` ago, has had no answer in the time it was given."""
+        """Record that a request sent to `peer` `waited_ms` ago has timed out."""
         if now_ms - waited_ms < self._stalled_until_ms:
             return
         state = self._of(peer, now_ms)
@@ -211,7 +199,7 @@ class FailureDetector:
             self.suspect(peer, now_ms, reason)
 
     def suspect(self, peer: int, now_ms: float, reason: str) -> None:
-        """Until its next answer."""
+        """Suspect `peer` until its next answer."""
         state = self._of(peer, now_ms)
         if state.connected and not state.suspected:
             state.suspected = True
@@ -221,11 +209,12 @@ class FailureDetector:
             self.suspects[peer] = True
 
     def on_not_ready(self, peer: int, now_ms: float) -> None:
-        """`peer` said that its copy is being filled: it is well, and no use for reads."""
+        """Record that `peer` is bootstrapping, so that reads avoid it for a while."""
         self.being_filled[peer] = now_ms + BEING_FILLED_MS
 
     def tick(self, now_ms: float) -> None:
-        """Let all observations fade. Call about every `TICK_INTERVAL_MS`; a longer pause fades them more."""
+        """Decay all observations, and recompute which peers are slow or distant. Call this about every
+        `TICK_INTERVAL_MS`."""
         elapsed_ms = now_ms - self._ticked_at_ms
         self._ticked_at_ms = now_ms
         factor = 0.5 ** (elapsed_ms / HALF_LIFE_MS)
@@ -258,7 +247,8 @@ class FailureDetector:
         return max(0.0, waited_ms - self.distant.get(peer, 0.0))
 
     def _farther_peers(self) -> dict[int, int]:
-        """Under load the fastest answers of near peers differ by chance, so each is compared with a usual one."""
+        """Rank the peers by distance. A peer's fastest answer is compared with the others' usual ones, so noise ranks
+        no peer lower."""
         known = {peer: state for peer, state in self._peers.items() if state.distance_ms < inf}
         least_ms = {peer: state.latency_ms if peer in self.slow else state.distance_ms for peer, state in known.items()}
         farther: dict[int, int] = {}
@@ -273,10 +263,9 @@ class FailureDetector:
         return farther
 
     def judge_silence(self, quiet_ms: Mapping[int, float], now_ms: float) -> list[int]:
-        """Who is silent? `quiet_ms`: peer → for how long it has owed an answer and said nothing.
+        """Update `silent`, and return the peers that have newly fallen silent.
 
-        Gives the peers that were not silent at the last look and are now. Who is no peer any more, and may still owe an
-        answer, is not judged.
+        `quiet_ms` says how long each peer has owed an answer without sending anything. Former members are ignored.
         """
         judged_ms = {
             peer: self._beyond_distance(peer, quiet) for peer, quiet in quiet_ms.items() if peer in self._peers
@@ -285,15 +274,15 @@ class FailureDetector:
         others = len(self._peers)
         far = {peer for peer in self.distant if peer in self.farther}
         if others - len(far) < 2:
-            far.clear()  # One near peer does not show that this node hears others.
+            far.clear()  # One near peer is too few to show that this node's network works.
         return self._silence.judge(judged_ms, usual_ms, others - len(far), now_ms, far)
 
     def on_own_stall(self, now_ms: float) -> None:
-        """This node itself stood still until `now_ms`: timeouts of what was in flight say nothing about peers."""
+        """Note that this node was stalled until `now_ms`. Timeouts of requests sent before then are ignored."""
         self._stalled_until_ms = now_ms
 
     def due_probes(self, now_ms: float) -> list[int]:
-        """Suspected, slow, silent and farther peers to probe now. The interval of a suspected one doubles with every
+        """Return the suspected, slow, silent and distant peers to probe now. A suspect's interval doubles with each
         probe."""
         due = []
         unwell = {*self.suspects, *self.slow, *self.silent}
@@ -308,17 +297,17 @@ class FailureDetector:
         return due
 
     def latency_ms(self, peer: int) -> float:
-        """A moving average of the peer's recent latency; 0 if it never answered."""
+        """Return the moving average of the peer's latency, or 0 if it has never answered."""
         state = self._peers.get(peer)
         return state.latency_ms if state is not None else 0.0
 
     def distance_ms(self, peer: int) -> float:
-        """The shortest round trip of late; 0 if it never answered."""
+        """Return the peer's shortest recent round trip, or 0 if it has never answered."""
         state = self._peers.get(peer)
         return state.distance_ms if state is not None and state.distance_ms < inf else 0.0
 
     def view(self, peer: int, now_ms: float) -> PeerView:
-        """The opinion of `peer`, with the reason for it."""
+        """Return the detector's opinion of `peer`, with the reason for it."""
         state = self._of(peer, now_ms)
         opinion: State = "down" if not state.connected else "suspected" if state.suspected else "up"
         reason = state.reason

@@ -1,4 +1,4 @@
-"""Ask several members something and collect what they answer by a deadline: for everything off the hot path."""
+"""Sends a question to several members, and collects their replies until a deadline. Gets and puts do not use this."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.net.messages import PeerMessage
 
 Answers = dict[int, Any]
-"""Member → its reply message; members that did not answer are left out."""
+"""The reply of each member. Members that did not answer are left out."""
 
 
 class GatherOperation:
-    """One question to several members. `done` is called once, when all have answered or the time is up."""
+    """One question to several members. It calls `done` once, when all have answered or disconnected, or the time is
+    up."""
 
     __slots__ = ("_peers", "answers", "awaited", "done", "id", "reply_kinds")
 
@@ -26,7 +27,7 @@ class GatherOperation:
         self.id = peers.requests.open(self, timeout_ms)
 
     def send(self, questions: Mapping[int, PeerMessage]) -> None:
-        """Send each member its message; all of them carry this operation's `id`."""
+        """Send each member its message. Every message must carry this operation's `id`."""
         self.awaited = list(questions)
         for member, message in questions.items():
             self.reply_kinds = message.replies
@@ -68,9 +69,10 @@ def ask(
     timeout_ms: float,
     done: Callable[[Answers], None],
 ) -> None:
-    """Ask all `members` the message that `question(id)` makes; `done` is called as by `GatherOperation`.
+    """Send `question(id)` to all `members`, and call `done` with the replies that arrive in time.
 
-    `timeout_ms` is for the work: the way to the farthest of them comes on top."""
+    The round trip to the farthest member is added to `timeout_ms`.
+    """
     asked = list(members)
     gather = GatherOperation(peers, timeout_ms + peers.patience_ms(asked), done)
     gather.send(dict.fromkeys(asked, question(gather.id)))

@@ -1,38 +1,27 @@
-"""Gossip: how every member learns what every other one says about itself, and that there is a newer ring (SOSP 2007,
-§4.8.1).
+"""The gossip protocol, by which every member learns the state of all others and hears of newer rings (§4.8.1).
 
-Once a second a node talks with one random other member. Each member writes one *state* about itself (its addresses,
-the ring it has adopted, what it is filled for) and relays those of the others unread:
+Each member writes one *state* about itself, and relays those of the others. Once a second, it starts an exchange with a
+random member:
 
-    Syn     my ring's rank, one hash for each of 16 groups of states     →
-            ← Digest   my rank; (member, version, check) of every state in the groups whose hashes differ
-    States  those that are newer here, and the numbers of those wanted   →
-            ← States   those wanted
+    Syn     my ring's rank, and a hash for each of 16 groups of states       →
+            ← Digest   the version of every state in the groups that differ
+    States  the states that are newer here, and a list of those wanted       →
+            ← States   the wanted states
 
-Equal tables end with the Syn, so a quiet cluster costs each node one small message a second, however many there are. A
-change reaches all in O(log n) rounds, because both sides of a conversation learn.
+If both tables are equal, the exchange ends after the Syn. States contain no heartbeats, so an idle cluster of any size
+sends one small message per node and second. A change reaches all members in O(log n) rounds.
 
 Invariants:
-- A table holds states of members of this node's ring, and of nobody else: whoever was removed is dropped with the ring
-  that removes it and cannot come back, and garbage finds no room.
-- Of two states of a member the greater by (generation, sequence, bytes) stands. That is a total order and the merge is
-  its maximum: commutative, associative, idempotent, and no two tables can take turns in convincing each other.
-- Only the member itself writes its state. If a greater one about it is under way than it ever wrote in this incarnation
-  (its clock went back and its disk is new), it goes above that one as soon as it hears of it.
-- States are kept and passed on as the bytes that came. A node of the previous wire version relays fields that it does
-  not know, and has the same hash for the state as everybody else.
-- The rank on a message is that of the ring that the sender *holds*. Who sees a greater one fetches the ring from the
-  sender, which has it; a rank that a peer made up misleads nobody else.
-- A conversation is at most four messages (a fifth says only "this is me now"), each at most `STATES_BYTES_MAX` and a
-  list of numbers long. What does not fit comes with a later round; where a message begins rotates.
+- A table holds only the states of members in this node's ring.
+- Of two states of one member, the greater by (generation, sequence, bytes) wins. This order is total, so tables
+  converge.
+- Only a member itself writes its state. If it sees a greater state of its own, left from before it lost its disk, it
+  moves to a higher generation.
+- States are relayed as the bytes that arrived, so an older release passes on fields that it does not know.
+- A message carries the rank of the ring that its sender holds, so the receiver can fetch a newer ring from the sender.
+- A message carries at most `STATES_BYTES_MAX` of states. The rest follows in later rounds.
 
-A state says what was true when it was written. What must never be wrong (who has adopted a ring when a stage ends) may
-be read here only if it can never become untrue again.
-
-Rejected: heartbeats in the states, which make every table differ from every other one at all times (who is alive is
-the failure detector's matter); the digest of all members in every Syn (20 KiB a second in a cluster of a thousand in
-which nothing happens); believing no generation that is ahead of the own clock (tables would never agree where clocks
-do not).
+A state may be out of date. Decisions that must be right may rely only on facts that can never become false again.
 """
 
 from __future__ import annotations
@@ -57,12 +46,12 @@ ROUND_INTERVAL_MS: Final = 1_000.0
 GROUPS: Final = 16
 STATE_BYTES_MAX: Final = 1 * KIB
 STATES_BYTES_MAX: Final = 64 * KIB
-"""Of all states in one message."""
+"""The most bytes of states in one message."""
 DIGEST_ENTRY: Final = struct.Struct(">IQII")
-"""number, generation, sequence, the low half of the state's hash"""
+"""One state in a digest: member number, generation, sequence, and the low 32 bits of the state's hash."""
 GENERATION_MAX: Final = 2**48 - 1
 _CLOCK_MAX: Final = 2**47
-"""A wall clock beyond this (in the year 6429) is broken, and leaves no room above it."""
+"""A wall clock beyond this (the year 6429) is broken, and is not used as a generation."""
 SEQUENCE_MAX: Final = 2**32 - 1
 SOFTWARE_CHARACTERS_MAX: Final = 32
 _SUMS: Final = struct.Struct(f">{GROUPS}Q")
@@ -71,56 +60,55 @@ assert STATE_BYTES_MAX <= STATES_BYTES_MAX
 assert _CLOCK_MAX < GENERATION_MAX
 
 RingRank = tuple[Count, Count]
-"""(forced, version): how rings are ordered. `forced` counts the operator's overrides."""
+"""Orders rings: the number of forced changes so far, then the version."""
 
 
 class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
-    """What a node says about itself. New facts come at the end, with defaults."""
+    """What a node publishes about itself. New fields go at the end, with defaults."""
 
     confirmed: RingRank
-    """The newest ring that it has adopted durably; it acts on no older one any more, in this incarnation or a later
-    one."""
+    """The newest ring that the node has stored durably. It will never use an older one again, even after a restart."""
     filled: RingRank
-    """The ring that began the plan for which it holds all that it is to own; (0, 0): none."""
+    """The ring that began the latest plan for which the node has finished bootstrapping, or (0, 0)."""
     leaving: bool
-    """It was told to go, and waits for the ring that lets it."""
+    """Unused and always false. The field keeps its place in the wire format."""
     peer_address: Text
-    """host:port"""
     client_address: Text
     http_address: Text
     software: Annotated[str, msgspec.Meta(max_length=SOFTWARE_CHARACTERS_MAX)]
-    """Version of the program."""
+    """The node's version of Quorate."""
     wire_version: Count = FEATURE_LEVEL_MAX
     """The highest feature level that the program supports."""
     wire_version_min: Count = FEATURE_LEVEL_MIN
     lacks_writes: bool = False
-    """Its copies are being filled or could not be, or others have hints for it."""
+    """True if the node is bootstrapping, has failed to, or is still owed hints by other members."""
 
 
 class MemberState(msgspec.Struct, array_like=True, frozen=True):
-    """One member's word about itself, with the version by which it supersedes earlier ones."""
+    """A member's facts, with the version that orders them against its earlier states."""
 
     number: Number
     id: Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
-    """The member's UUID: a number alone would let a state of another ring's member in."""
+    """The member's UUID. The number alone could match a member of another ring."""
     generation: Annotated[int, msgspec.Meta(ge=0, le=GENERATION_MAX)]
-    """Rises with every start (`next_generation`)."""
+    """Increases each time the member starts (`next_generation`)."""
     sequence: Annotated[int, msgspec.Meta(ge=0, le=SEQUENCE_MAX)]
-    """Rises with every change within one generation."""
+    """Increases with each change within one generation."""
     facts: MemberFacts
 
 
 class GossipSyn(PeerMessage, frozen=True, tag=39):
-    """`sums`: for each group the XOR of its states' hashes, 8 bytes each, big-endian."""
+    """Starts an exchange. `sums` has the XOR of the state hashes in each group, as 8 big-endian bytes per group."""
 
     ring: RingRank
     sums: Annotated[bytes, msgspec.Meta(max_length=_SUMS.size)]
     wall_ms: Count = 0
-    """The sender's clock. Quorate 0.10 ignores it, and sends none."""
+    """The sender's wall clock. Quorate 0.10 ignores this field, and does not send it."""
 
 
 class GossipDigest(PeerMessage, frozen=True, tag=40):
-    """All that the sender holds in those `groups` (a bit each) that differ, as `DIGEST_ENTRY`s."""
+    """Lists the sender's states, as `DIGEST_ENTRY`s, in the groups whose hashes differ. `groups` has a bit for each of
+    those."""
 
     ring: RingRank
     groups: Annotated[int, msgspec.Meta(ge=0, lt=1 << GROUPS)]
@@ -128,7 +116,7 @@ class GossipDigest(PeerMessage, frozen=True, tag=40):
 
 
 class GossipStates(PeerMessage, frozen=True, tag=41):
-    """`states`: encoded `MemberState`s. `wanted`: numbers of members whose states the sender would like."""
+    """Carries encoded `MemberState`s, and the numbers of the members whose states the sender wants in return."""
 
     ring: RingRank
     states: Annotated[
@@ -141,33 +129,32 @@ GossipMessage = GossipSyn | GossipDigest | GossipStates
 
 
 class Heard(msgspec.Struct, frozen=True):
-    """What came of one message."""
+    """The result of handling one gossip message."""
 
     answer: GossipMessage | None = None
-    """To be sent back."""
+    """The message to send back, if any."""
     ring_newer: bool = False
-    """The sender holds a newer ring than this node: fetch it there."""
+    """True if the sender holds a newer ring, which this node should fetch from it."""
     changed: tuple[int, ...] = ()
-    """Members of which a newer state is known now."""
+    """The members whose states were updated."""
     refuted: bool = False
-    """This node has gone above an older incarnation's state: persist `Gossip.own.generation`. If it happens again and
-    again, two processes run under one identity."""
+    """True if this node raised its generation above an old state of its own. The caller must store
+    `Gossip.own.generation`."""
     ignored: int = 0
-    """States that were malformed, impossible, or of nobody in the ring that this node holds."""
+    """The number of states that were malformed, impossible, or not from a member of this node's ring."""
 
 
 def next_generation(previous: int, wall_ms: int) -> int:
-    """The generation of a node that starts at `wall_ms` (Unix milliseconds) and last used `previous` (0: unknown).
+    """Return the generation for a node that starts at `wall_ms` and last used the generation `previous` (0 if unknown).
 
-    The persisted `previous` makes it rise when the clock goes back, the clock when the disk is new. Persist the result
-    before the first round.
+    `previous` keeps generations rising when the clock goes back, and the clock keeps them rising when the disk is new.
     """
     assert 0 <= previous <= GENERATION_MAX
     return min(max(previous + 1, wall_ms if wall_ms < _CLOCK_MAX else 0), GENERATION_MAX)
 
 
 def encode_state(state: MemberState) -> bytes:
-    """Raises `CallerError` if it is larger than `STATE_BYTES_MAX`, or a field is too long."""
+    """Encode `state`. Raises `CallerError` if it exceeds `STATE_BYTES_MAX`, or if a field is too long."""
     encoded = _encode(state)
     if len(encoded) > STATE_BYTES_MAX or decode_state(encoded) is None:
         raise CallerError(
@@ -178,7 +165,7 @@ def encode_state(state: MemberState) -> bytes:
 
 
 def decode_state(encoded: bytes) -> MemberState | None:
-    """None if it is malformed or too large."""
+    """Decode a state. Returns None if it is malformed or too large."""
     if len(encoded) > STATE_BYTES_MAX:
         return None
     try:
@@ -202,7 +189,7 @@ class _Entry:
 
 
 class StateTable:
-    """The greatest known state of each member; `members` (number → UUID) says who is one."""
+    """The newest known state of each member."""
 
     def __init__(self) -> None:
         self._members: dict[int, str] = {}
@@ -210,7 +197,7 @@ class StateTable:
         self._sums = [0] * GROUPS
 
     def set_members(self, members: Mapping[int, str]) -> None:
-        """Drops the states of all others."""
+        """Set the members (their UUIDs by number), and drop the states of all other nodes."""
         assert len(members) <= MEMBERS_MAX
         self._members = dict(sorted(members.items()))
         for number, entry in list(self._entries.items()):
@@ -219,11 +206,12 @@ class StateTable:
                 self._sums[number % GROUPS] ^= entry.hash
 
     def welcomes(self, state: MemberState) -> bool:
-        """Is it the state of a member?"""
+        """True if `state` belongs to a current member."""
         return self._members.get(state.number) == state.id
 
     def take(self, encoded: bytes, state: MemberState) -> bool:
-        """Merge `state`, whose encoding is `encoded`; true if it is greater than what was known of the member."""
+        """Store `state`, whose encoding is `encoded`, if it is greater than the known one. Returns True if it was
+        stored."""
         assert self.welcomes(state)
         entry, known = _Entry(encoded, state), self._entries.get(state.number)
         if known is not None and (entry.version, encoded) <= (known.version, known.encoded):
@@ -237,25 +225,25 @@ class StateTable:
         return entry.state if entry is not None else None
 
     def states(self) -> dict[int, MemberState]:
-        """By number, in ascending order."""
+        """Return the known states by member number, in ascending order."""
         return {number: self._entries[number].state for number in self._members if number in self._entries}
 
     def encoded(self, numbers: Iterable[int]) -> list[tuple[int, bytes]]:
-        """(number, state) of those that are known."""
+        """Return (number, encoded state) for each of `numbers` whose state is known."""
         return [(number, self._entries[number].encoded) for number in numbers if number in self._entries]
 
     @property
     def sums(self) -> bytes:
-        """As in `GossipSyn`."""
+        """The hashes of all groups, in the format of `GossipSyn.sums`."""
         return _SUMS.pack(*self._sums)
 
     def differing(self, sums: bytes) -> int:
-        """The groups (a bit each) that have other sums here."""
+        """Return a bit for each group whose hash here differs from the one in `sums`."""
         pairs = zip(self._sums, _SUMS.unpack(sums), strict=True)
         return sum(1 << group for group, (ours, theirs) in enumerate(pairs) if ours != theirs)
 
     def digest(self, groups: int) -> bytes:
-        """As in `GossipDigest`."""
+        """Return the versions of the states in `groups`, in the format of `GossipDigest.entries`."""
         return b"".join(
             DIGEST_ENTRY.pack(number, *entry.version, entry.hash & 0xFFFF_FFFF)
             for number, entry in self._entries.items()
@@ -263,9 +251,10 @@ class StateTable:
         )
 
     def compare(self, groups: int, digest: bytes) -> tuple[list[int], list[int]]:
-        """What to do about a peer's digest of `groups`: (members whose states to send, those whose to ask for).
+        """Compare a peer's `digest` of `groups` with this table. Returns the members whose states to send, and those to
+        request.
 
-        States of one version and different bytes go both ways, and each side finds the greater.
+        States with the same version and different bytes go both ways, and each side keeps the greater one.
         """
         missing = {number: True for number in self._entries if groups >> number % GROUPS & 1}
         newer, wanted = [], []
@@ -285,10 +274,10 @@ class StateTable:
 
 
 class Gossip:
-    """One node's part: its own state, its table, and its side of conversations."""
+    """One node's side of the protocol: its own state, its table, and its answers to messages."""
 
     def __init__(self, number: int, id: str, generation: int, facts: MemberFacts) -> None:
-        """`generation` is from `next_generation`. Nothing is gossiped before `set_ring`.
+        """Take `generation` from `next_generation`, and call `set_ring` before the first round.
 
         Raises `CallerError` if `facts` are too long.
         """
@@ -299,11 +288,10 @@ class Gossip:
         self._is_member = False
         self._table = StateTable()
         self._sent_last = 0
-        """Where the last page of states ended."""
+        """The member whose state was sent last. The next message continues after it."""
 
     @property
     def own(self) -> MemberState:
-        """What this node says about itself."""
         return self._own
 
     @property
@@ -312,19 +300,18 @@ class Gossip:
 
     @property
     def sums(self) -> bytes:
-        """What a `GossipSyn` carries."""
         return self._table.sums
 
     def state(self, member: int) -> MemberState | None:
-        """The newest known state of a member; None if it has not been heard of yet, or is none."""
+        """Return the newest known state of `member`, or None if there is none."""
         return self._table.state(member)
 
     def states(self) -> dict[int, MemberState]:
-        """The known states of members, this node's included, by number."""
+        """Return the known states by member number, including this node's own."""
         return self._table.states()
 
     def set_ring(self, rank: RingRank, members: Mapping[int, str]) -> None:
-        """This node holds another ring now, of these members (number → UUID). An older one is ignored."""
+        """Switch to the ring with this rank and these members (UUIDs by number). An older ring is ignored."""
         if rank < self._ring:
             return
         self._ring = rank
@@ -335,7 +322,8 @@ class Gossip:
             self._table.take(self._own_encoded, self._own)
 
     def announce(self, facts: MemberFacts) -> bool:
-        """Say this about this node from now on; false if it says so already. Raises `CallerError` if it is too long."""
+        """Publish `facts` about this node. Returns False if they are unchanged. Raises `CallerError` if they are too
+        long."""
         if facts == self._own.facts:
             return False
         generation, sequence = self._own.generation, self._own.sequence + 1
@@ -352,9 +340,9 @@ class Gossip:
             assert taken, "a member's own state only ever rises"
 
     def round(self, rng: Rng, down: Container[int] = ()) -> tuple[int, GossipSyn] | None:
-        """Begin a conversation: (member to send it to, message). Call about every `ROUND_INTERVAL_MS`.
+        """Start an exchange: return a random member and the message to send to it. Call this every `ROUND_INTERVAL_MS`.
 
-        None if there is nobody to talk to but those that are `down`, or this node is not in the ring that it holds.
+        Returns None if all other members are `down`, or if this node is not a member.
         """
         peers = [number for number in self._peers if number not in down]
         if not peers or not self._is_member:
@@ -362,9 +350,9 @@ class Gossip:
         return peers[rng.below(len(peers))], GossipSyn(self._ring, self.sums)
 
     def receive(self, message: GossipMessage, generation_max: int = GENERATION_MAX) -> Heard:
-        """Take in a member's message. Raises `PeerError` if it is longer than any this program would send.
+        """Handle a message. Raises `PeerError` if it is larger than any node would send.
 
-        States with a generation above `generation_max` are ignored: no clock says so.
+        States with a generation above `generation_max` are ignored, because no working clock could have produced them.
         """
         newer = message.ring > self._ring
         if isinstance(message, GossipSyn):
@@ -389,7 +377,8 @@ class Gossip:
         return GossipStates(self._ring, self._page(newer), wanted) if newer or wanted else None
 
     def _page(self, numbers: Sequence[int]) -> list[bytes]:
-        """As many states of these members (ascending) as one message carries, beginning after the last one sent."""
+        """Return as many states of the members `numbers` (ascending) as fit in one message, continuing after the last
+        one sent."""
         states: list[bytes] = []
         room = STATES_BYTES_MAX
         after = [number for number in numbers if number > self._sent_last]
@@ -421,14 +410,13 @@ class Gossip:
         return Heard(answer, ring_newer, tuple(changed), refuted, ignored)
 
     def _refute(self, encoded: bytes, state: MemberState) -> bool:
-        """A state of this node came by. If it is greater than this node's own, it is an earlier incarnation's: go above
-        it."""
+        """Handle a state of this node that came from a peer. If it is greater than the current one, move to a higher
+        generation and return True."""
         own = self._own
         if (state.generation, state.sequence, encoded) <= (own.generation, own.sequence, self._own_encoded):
             return False
         if state.generation == GENERATION_MAX:
-            # Nothing is above it, and no incarnation of this node can have written it: let it stand rather than fall
-            # over it.
+            # No higher generation exists, and this node cannot have written that state. Ignore it.
             return False
         self._become(MemberState(own.number, own.id, state.generation + 1, 0, own.facts))
         return True

@@ -1,7 +1,6 @@
-"""Gossip between nodes: once a second with one random other member (`dynamo.gossip.gossip`; SOSP 2007, §4.8.1).
+"""Runs the gossip protocol (`gossip`) on a node: one exchange a second with a random member (the paper's §4.8.1).
 
-What this node says of itself is put together here: the ring it goes by, the plan it is filled for, its addresses, its
-program. The generation, which makes it outrank what an earlier incarnation said, is persisted before the first round.
+The node's gossip generation is stored before the first round, so that its state supersedes those from before a restart.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ NOTHING_FILLED: Final[RingRank] = (0, 0)
 
 
 class GossipRounds:
-    """This node's conversations, and what it knows of the others by them."""
+    """Publishes this node's facts through gossip, and collects those of the other members."""
 
     def __init__(
         self,
@@ -56,7 +55,7 @@ class GossipRounds:
         self._own = own
         self._software = software
         self.filled: RingRank = NOTHING_FILLED
-        """The ring that began the plan for which this node holds all that it is to own."""
+        """The ring that began the latest plan for which this node has finished bootstrapping."""
         self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
         self.on_ring()
 
@@ -64,14 +63,14 @@ class GossipRounds:
         self._ports.scheduler.call_later(ROUND_INTERVAL_MS * self._ports.rng.random(), self._round)
 
     def on_ring(self) -> None:
-        """This node goes by another ring, or is filled: spread it with the next conversation."""
+        """Publish the node's current ring and bootstrap progress with the next exchange."""
         ring = self._view.ring
         rank = self._rings.position
         self._gossip.set_ring(rank, {member.number: member.id for member in ring.members})
         self._gossip.announce(self._facts())
 
     def on_gossip(self, member: int, message: GossipMessage) -> None:
-        """Raises `PeerError`."""
+        """Handle a gossip message from `member`. Raises `PeerError` if it is malformed."""
         if isinstance(message, GossipSyn):
             self._on_time(member, message.wall_ms)
         heard = self._gossip.receive(message, self._ports.clock.wall_ms() + CLOCKS_APART_MAX_MS)
@@ -85,7 +84,7 @@ class GossipRounds:
             self._ports.count("gossip_states_ignored", heard.ignored)
 
     def facts_of(self, member: int) -> MemberFacts | None:
-        """What a member said of itself last, as far as this node has heard."""
+        """Return the latest facts that this node has about `member`, or None if it has none."""
         if member == self._ports.number:
             return self._facts()
         state = self._gossip.state(member)
@@ -115,7 +114,7 @@ class GossipRounds:
             self._ports.transport.send(begun[0], replace(begun[1], wall_ms=self._ports.clock.wall_ms()))
 
     def _next_generation(self) -> int:
-        raw = load_whole(self._ports.engine, GENERATION_KEY)  # Damaged, it counts as unknown: the clock makes it rise.
+        raw = load_whole(self._ports.engine, GENERATION_KEY)  # If it is damaged, the wall clock takes its place.
         previous = 0 if raw is None else int.from_bytes(raw, "big")
         generation = next_generation(previous, self._ports.clock.wall_ms())
         self._persist(generation)

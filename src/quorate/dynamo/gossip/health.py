@@ -1,7 +1,7 @@
-"""Watching peers and oneself: probes to peers that have fallen silent or are far away, and the node's own stalls.
+"""The timer that drives the failure detector: it sends probes, and notices when this node itself has stalled.
 
-A node that stood still (a long pause of its loop, a machine that slept) sees every request time out. It has to notice
-that before it blames others (SOSP 2007, §4.8.3 leaves this out; every store has met it).
+After a long pause of its event loop or its machine, a node sees all requests time out. It must notice its own stall
+first, or it would suspect every peer.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 
 STALL_MS = 150.0
-"""A tick that comes later than this was a stall of this node."""
+"""A tick that is more than this late means that this node has stalled."""
 
 PROBE_TIMEOUT_MS = 1_000.0
 
 
 class _ProbeOperation:
-    """One probe on its way. An answer clears the suspicion.
+    """One probe in flight. An answer clears any suspicion of the peer.
 
-    Silence is held against a peer that is not suspected yet: reads avoid one that is silent or slow, so that without
-    probes nothing more would be learned of it by a node that serves reads alone.
+    A timeout counts against a peer that is not yet suspected. Reads avoid slow and silent peers, so without probes a
+    node that only reads would learn nothing more about them.
     """
 
     __slots__ = ("_member", "_peers", "_ports", "_requests", "_sent_ms", "id")
@@ -66,7 +66,8 @@ class _ProbeOperation:
 
 
 class Health:
-    """The node's pulse."""
+    """Ticks the failure detector and sends the probes that are due. Calls `on_recovered` when a peer is no longer
+    suspected."""
 
     def __init__(self, ports: Ports, peers: Peers, load: Load, on_recovered: Callable[[int], None]) -> None:
         self._ports = ports

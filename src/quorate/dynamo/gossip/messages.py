@@ -1,4 +1,4 @@
-"""The messages of gossip and failure detection."""
+"""The failure detector's messages. Those of the gossip protocol are in `gossip`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class ProbeReply(PeerMessage, frozen=True, tag=17):
 
 
 class Probe(PeerMessage, frozen=True, tag=16):
-    """Are you well? Sent to peers that have fallen silent."""
+    """Asks for an empty reply, to measure a peer that is suspected, slow, silent or distant."""
 
     id: Count
 

@@ -1,26 +1,13 @@
-"""Silence: which peers owe an answer and say nothing at all, told within tens of milliseconds.
+"""Detects within tens of milliseconds that a peer has stopped responding.
 
-Suspicion takes requests that have failed, so it comes a second after a peer was stopped; until then a share of all
-reads would wait for it. Silence needs no failed request: a peer that was asked something and from which *nothing*
-comes, no answer, no request of its own, no part of a frame, is passed over by reads until it is heard again. It is a
-soft judgement with a small effect: reads go elsewhere and reads under way ask one more replica. Writes still go to the
-peer, and no fallback replaces it, so a peer that paused for its garbage or its disk has lost nothing.
+Suspicion needs requests to time out, which takes about a second. Until then, some reads would wait for the stopped
+peer. A peer is *silent* sooner: when it owes an answer and sends no bytes at all. Reads then go to other replicas.
+Writes still go to the peer and no fallback replaces it, so a short pause costs it nothing.
 
-Rules:
-- Silence counts only against the promise of an answer; a peer that owes nothing may be as quiet as it likes.
-- It has to last `SILENT_MS`, and `TIMES_USUAL` times as long as the peer's answers usually take, both without the time
-  that they are under way.
-- If more than half of the other members are silent, nobody is: it is this node that hears nothing, or all are late.
-  Only those that are near count: the silence of the others shows too late, or is that of the long way to them.
-- A peer that is heard again stays aside for as long as its silence lasted, at most `ASIDE_MS_MAX`. One that works for
-  a millisecond in every hundred would be trusted again with every sign of life, and cost the reads of the next 20 ms
-  each time.
-
-The judge of a moment is handed what is known at that moment, so a pause of this node is not its matter: who asks does
-not ask when it was late itself.
-
-Rejected: clearing it with the first frame (see above); counting it as a failure (a pause of 20 ms is none); a shorter
-interval between pings (it measures the peer's ping, costs every idle link, and the answers owed are there anyway).
+- The silence must last `SILENT_MS`, and `TIMES_USUAL` times the peer's usual latency. Its distance does not count.
+- If more than half of the near peers are silent, none is treated as silent: the fault is probably this node's.
+- A peer that responds again is avoided for as long as its silence lasted, up to `ASIDE_MS_MAX`. Otherwise a peer that
+  runs only in brief bursts would be trusted again after each one.
 """
 
 from __future__ import annotations
@@ -34,13 +21,13 @@ ASIDE_MS_MAX: Final = 1_000.0
 
 
 class Silence:
-    """Judges who is silent. `peers` is what the hot path looks at: empty when all is well."""
+    """Decides which peers are silent."""
 
     __slots__ = ("_until_ms", "peers")
 
     def __init__(self) -> None:
         self.peers: dict[int, bool] = {}
-        """Those to be passed over; always the same dictionary."""
+        """The peers that reads should avoid. This dictionary is updated in place."""
         self._until_ms: dict[int, float] = {}
 
     def judge(
@@ -51,10 +38,10 @@ class Silence:
         now_ms: float,
         far: Collection[int] = (),
     ) -> list[int]:
-        """Look again; gives the peers that have fallen silent since the last look.
+        """Update `peers`, and return those that have fallen silent since the last call.
 
-        `quiet_ms`: peer → for how long it has owed an answer and said nothing. `usual_ms`: peer → how long its answers
-        take. `others`: how many members there are beside this node and those that are `far`.
+        `quiet_ms` says how long each peer has owed an answer without sending anything, and `usual_ms` how long its
+        answers usually take. `others` is the number of other members, excluding those that are `far`.
         """
         until_ms = self._until_ms
         if not quiet_ms and not until_ms:
@@ -73,6 +60,6 @@ class Silence:
         return [peer for peer in silent if peer in self.peers and peer not in before]
 
     def forget(self, peer: int) -> None:
-        """The connection with `peer` ended, or a new one begins."""
+        """Discard the state of `peer`, because its connection has ended or been replaced."""
         self.peers.pop(peer, None)
         self._until_ms.pop(peer, None)

@@ -1,14 +1,10 @@
-"""Bucket properties: consistency as something a bucket declares, not a puzzle for every call.
+"""Bucket properties: N, R and W, conflict handling, TTL and durability.
 
-Properties are cluster metadata: decided together with the ring, and versioned with it (`node.membership.metadata`). A
-request of a client carries none, so no two clients can disagree about a bucket; requests between replicas carry the two
-bits that a replica needs (`durability`, `conflicts`).
+Properties are cluster metadata, and share the ring's version. Clients do not send them, so all clients of a bucket get
+the same behaviour.
 
-Stored is only what an operator has set. The rest follows: a bucket follows the cluster's defaults, and these follow the
-number of hosts, so that a cluster that grows from one node gets its copies without being asked.
-
-Invariant: `copies`, the n that nobody has set, only ever rises automatically. With a host less, the copies that are
-there are worth more than before, and dropping them is for the operator to say.
+Only what an operator has set is stored (`BucketSettings`). Everything else follows the cluster's defaults, and the
+default N follows the number of hosts. That N rises automatically as hosts join, but only an operator can lower it.
 """
 
 from __future__ import annotations
@@ -27,50 +23,49 @@ Conflicts = Literal["siblings", "lww", "none"]
 Durability = Literal["os", "fsync"]
 
 COPIES_MAX = 3
-"""What `n` grows to with the number of hosts."""
+"""The limit up to which the default N grows with the number of hosts."""
 EACH = "each"
-"""As w: a majority of the replicas in each region."""
+"""The value of `w` that requires a majority of the replicas in every region."""
 FOLLOW = "default"
-"""The word by which a property follows the defaults again."""
+"""The value that resets a property to the cluster's default."""
 ALL_REGIONS = "all"
-"""What is said of `regions` where nothing is set."""
+"""How `regions` is shown when it is not set."""
 DEFAULTS = b""
-"""Stands for the cluster's defaults where a bucket is named: no bucket has an empty name."""
+"""The bucket name that stands for the cluster's defaults. No real bucket has an empty name."""
 TTL_S_MAX = 100 * 365 * 86_400
 _TTL_RULE = f"ttl must be a whole number of seconds from 0 (never expire) to {TTL_S_MAX}"
 _CHOICES: dict[str, tuple[str, ...]] = {"conflicts": get_args(Conflicts), "durability": get_args(Durability)}
-"""Properties that are one of a few words. The others are whole numbers, or yes or no."""
+"""The properties whose value is one of a few words. The others are integers, booleans or a list of regions."""
 _YES_OR_NO = {"true": True, "false": False}
 
 
 class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What holds for all keys of a bucket."""
+    """The effective properties of a bucket: its own settings applied over the defaults."""
 
     n: int = 3
-    """Replicas of each key."""
+    """The number of replicas of each key."""
     r: int = 2
-    """Replicas that must answer a read."""
+    """The number of replicas that must answer a read."""
     w: int = 2
-    """Replicas that must acknowledge a write."""
+    """The number of replicas that must acknowledge a write."""
     conflicts: Conflicts = "siblings"
-    """`siblings` keeps concurrent values; `lww` keeps the one with the latest HLC time; with `none` there are none: a
-    majority of the replicas decides each write, and without a majority there is neither a write nor a read."""
+    """`siblings` keeps all concurrent values. `lww` keeps the one with the latest timestamp. `none` prevents conflicts:
+    a majority of the replicas decides each write, and requests fail without a majority."""
     ttl: int = 0
-    """Seconds until a value expires, unless the put says otherwise; 0: never."""
+    """The seconds until a value expires, unless the put has its own TTL. 0 means never."""
     durability: Durability = "os"
-    """`os`: survives a killed process before the ack; `fsync`: on disk before the ack."""
+    """With `os`, an acknowledged write survives a killed process. With `fsync`, it also survives a power cut."""
     strict: bool = False
-    """Only the N replicas count: no fallback replaces one that cannot be reached."""
+    """True if only the N replicas count towards a quorum, and fallbacks do not."""
     every_region: bool | UnsetType = UNSET
-    """With several regions: a write is acknowledged when each of them has it (`w=each`)."""
+    """True for `w=each`: a write is acknowledged when every region has stored it."""
     regions: str | UnsetType = UNSET
-    """With several regions: the names of those that keep the bucket, separated by commas. Unset: all."""
+    """The names of the regions that store the bucket, separated by commas. Unset means all regions."""
     read_only: bool | UnsetType = UNSET
-    """Clients cannot write. Only a load, a rollback or `restore --replace` changes the keys."""
+    """True if clients cannot write. Only a load, a rollback or `restore --replace` changes the keys."""
 
     @property
     def region_names(self) -> list[str]:
-        """Those in `regions`."""
         return self.regions.split(",") if self.regions else []
 
     def validate(self) -> None:
@@ -88,7 +83,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             self._refuse_own_quorum()
 
     def _refuse_own_quorum(self) -> None:
-        """Raise `CallerError` if a bucket without conflicts is to have its own r, w or strict."""
+        """Raise `CallerError` if a `conflicts=none` bucket overrides r, w or strict."""
         needed = {"r": majority(self.n), "w": majority(self.n), "strict": True}
         wrong = [name for name, value in needed.items() if getattr(self, name) != value]
         if self.every_region and "w" not in wrong:
@@ -102,22 +97,25 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def serialised(self) -> bool:
-        """Is this a bucket without conflicts, whose keys are registers (`node.consensus.registers`)?"""
+        """True for `conflicts=none`: consensus decides each write (`node.consensus`)."""
         return self.conflicts == "none"
 
     @property
     def asks_majorities(self) -> bool:
-        """Does each read ask a majority of the replicas, and does a majority have each write?"""
+        """True if both R and W are at least a majority of N."""
         return min(self.r, self.w) >= majority(self.n)
 
     @property
     def r_before_write(self) -> int:
-        """Replicas that must answer a read on which a write is built: where 2w > n, one of them holds whatever W
-        replicas acknowledged before, also if the bucket's own reads ask fewer."""
+        """The number of replicas that a read-modify-write must read.
+
+        If W is a majority, this is enough to see every acknowledged write, even where the bucket's own R is lower.
+        """
         return max(self.r, self.n - self.w + 1) if 2 * self.w > self.n else self.r
 
     def becoming(self, after: BucketProperties) -> dict[str, Any]:
-        """These as a document; with what they become when the plan under way has ended, if that is something else."""
+        """Return these properties as a document. If the current plan changes them to `after`, the field `becomes` shows
+        how."""
         document: dict[str, Any] = msgspec.to_builtins(self)
         if after != self:
             document["becomes"] = {"n": after.n, "r": after.r, "w": after.w}
@@ -129,7 +127,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What an operator has set, for a bucket or for all; None: nothing, so it follows the defaults."""
+    """The properties that an operator has set for one bucket, or as defaults. None means that a property is not set."""
 
     n: int | None = None
     r: int | None = None
@@ -142,7 +140,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     read_only: bool | None = None
 
     def changed(self, changes: Mapping[str, str]) -> BucketSettings:
-        """These settings with `changes` (name → text, as a person typed them); raises `CallerError`."""
+        """Return these settings with `changes` applied, which map property names to text. Raises `CallerError`."""
         for name in changes:
             if name not in self.__struct_fields__:
                 known = ", ".join(self.__struct_fields__)
@@ -151,7 +149,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         return msgspec.structs.replace(self, **values)
 
     def over(self, below: BucketProperties) -> BucketProperties:
-        """What holds where these settings stand above `below`. A new n brings its own r and w: a majority each."""
+        """Return the result of applying these settings over `below`. Setting n also resets r and w to a majority."""
         n, r, w, strict = below.n, below.r, below.w, below.strict
         conflicts = below.conflicts if self.conflicts is None else self.conflicts
         if self.n is not None:
@@ -177,7 +175,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         )
 
     def with_quorum_of(self, other: BucketSettings) -> BucketSettings:
-        """These settings with the n, r, w and regions of `other`."""
+        """Return these settings with the n, r, w and regions of `other`."""
         return msgspec.structs.replace(self, n=other.n, r=other.r, w=other.w, regions=other.regions)
 
 
@@ -185,29 +183,28 @@ NOTHING_SET = BucketSettings()
 
 
 class BucketTable(msgspec.Struct, frozen=True):
-    """All that was set, and what follows from it."""
+    """The settings of all buckets, and the cluster's defaults."""
 
     copies: int = COPIES_MAX
-    """The n where nobody has set one (see `copies_for`)."""
+    """The N that applies where no operator has set one (see `copies_for`)."""
     defaults: BucketSettings = NOTHING_SET
-    """For all buckets, as far as they say nothing else."""
+    """The settings that apply to every bucket that does not override them."""
     buckets: dict[bytes, BucketSettings] = {}
-    """Bucket → what was set for it."""
+    """The settings of each bucket that has any."""
     converts: bytes | UnsetType = UNSET
-    """Only in the table from before a plan: the bucket, or `DEFAULTS`, whose `conflicts` the plan
-    changes (`node.buckets.conversion_rules`)."""
+    """The bucket (or `DEFAULTS`) whose `conflicts` a plan changes. Set only in the table from before that plan."""
 
     def settings(self, bucket: bytes) -> BucketSettings:
         return self.defaults if bucket == DEFAULTS else self.buckets.get(bucket, NOTHING_SET)
 
     def properties(self, bucket: bytes) -> BucketProperties:
-        """What holds for `bucket`, or (`DEFAULTS`) for all that say nothing else."""
+        """Return the effective properties of `bucket`. For `DEFAULTS`, return those of a bucket without settings."""
         defaults = self._defaults()
         settings = self.buckets.get(bucket)
         return defaults if settings is None else settings.over(defaults)
 
     def all_properties(self) -> dict[bytes, BucketProperties]:
-        """The same for `DEFAULTS`, which come first, and for every bucket for which anything was set."""
+        """Return the effective properties of `DEFAULTS`, followed by those of each bucket that has settings."""
         defaults = self._defaults()
         return {DEFAULTS: defaults, **{name: settings.over(defaults) for name, settings in self.buckets.items()}}
 
@@ -216,7 +213,7 @@ class BucketTable(msgspec.Struct, frozen=True):
         return self.defaults.over(BucketProperties(n=self.copies, r=quorum, w=quorum))
 
     def changed(self, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
-        """The table after `changes` to a bucket, or to the `DEFAULTS`. Raises `CallerError`."""
+        """Return the table after applying `changes` to a bucket, or to `DEFAULTS`. Raises `CallerError`."""
         if bucket == DEFAULTS and "read_only" in changes:
             raise CallerError("read_only cannot be a default: set it for each bucket")
         if bucket == DEFAULTS:
@@ -235,10 +232,10 @@ class BucketTable(msgspec.Struct, frozen=True):
         return table
 
     def with_quorums_of(self, other: BucketTable, several_regions: bool = False) -> BucketTable:
-        """This table with all that `other` says of n, r, w and regions.
+        """Return this table with the n, r, w and regions of `other`, the table from before a plan.
 
-        The bucket that `other` converts keeps its `conflicts` too. So does one that gets `conflicts=none` while a
-        majority of the replicas may lack a write, or while several regions keep it.
+        Some buckets also keep their old `conflicts`: the one that the plan converts, and any that becomes
+        `conflicts=none` while a majority of its replicas may lack a write or several regions store it.
         """
 
         def settings(name: bytes, mine: BucketSettings, theirs: BucketSettings) -> BucketSettings:
@@ -266,7 +263,7 @@ def needs_serialised(
     what: str = "conditions need",
     why: str = "two clients could both meet the same condition",
 ) -> str:
-    """The error for a feature that an always-writable bucket refuses, with the remedy."""
+    """Return the error message for a feature that needs a `conflicts=none` bucket, including the remedy."""
     name = bucket.decode(errors="backslashreplace")
     return (
         f"{what} a conflicts=none bucket, and '{name}' is always writable: {why}. Such a bucket fails requests "
@@ -276,28 +273,28 @@ def needs_serialised(
 
 
 def is_read_only(bucket: bytes) -> str:
-    """The error for a write to a read-only bucket, with the remedy."""
+    """Return the error message for a write to a read-only bucket, including the remedy."""
     name = bucket.decode(errors="backslashreplace")
     return f"bucket '{name}' is read-only. To change it: quorate bucket set {operands(bucket)} read_only=false"
 
 
 def majority(n: int) -> int:
-    """The r and w of `n` replicas with which every read meets every write."""
+    """Return the smallest number that is more than half of `n`."""
     return n // 2 + 1
 
 
 def copies_for(hosts: int) -> int:
-    """How many replicas a cluster of so many hosts keeps, if nobody says otherwise: 1, 2, then 3."""
+    """Return the default N for a cluster with this many hosts: 1, 2, and then 3."""
     return min(COPIES_MAX, hosts)
 
 
 def default_properties(hosts: int) -> BucketProperties:
-    """The defaults of a new cluster of so many hosts."""
+    """Return the default bucket properties of a new cluster with this many hosts."""
     return BucketTable(copies_for(hosts)).properties(DEFAULTS)
 
 
 def table_with(defaults: BucketProperties) -> BucketTable:
-    """A table in which all these defaults were set."""
+    """Return a table whose defaults are explicitly set to `defaults`."""
     settings = {name: value for name, value in msgspec.structs.asdict(defaults).items() if value is not UNSET}
     if settings.pop("every_region", False):
         settings["w"] = EACH
@@ -305,7 +302,7 @@ def table_with(defaults: BucketProperties) -> BucketTable:
 
 
 def _region_list(text: str) -> str:
-    """The names in `text`, each once. Raises `CallerError`."""
+    """Normalise a comma-separated list of regions, removing spaces and duplicates. Raises `CallerError`."""
     names = list(dict.fromkeys(part.strip() for part in text.split(",")))
     if not all(names) or len(names) > REGIONS_MAX or len(text) > REGIONS_MAX * MEMBER_TEXT_CHARACTERS_MAX:
         raise CallerError(f"regions must be names, separated by commas, such as eu,us; got '{text[:32]}'")
@@ -313,7 +310,7 @@ def _region_list(text: str) -> str:
 
 
 def _parsed(name: str, text: str) -> Any:
-    """The value of property `name`, None if it is to follow the defaults; raises `CallerError` if it cannot have it."""
+    """Parse the value of the property `name`. Returns None for `default`. Raises `CallerError`."""
     if text == FOLLOW:
         return None
     if name == "w" and text == EACH:

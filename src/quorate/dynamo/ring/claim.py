@@ -1,18 +1,15 @@
-"""Claim: who owns which token. A deterministic function of the previous owners and the new member set.
+"""Assigns the partitions (tokens) to members: a deterministic function of the previous owners and the new members.
 
-Tokens are dealt, not hashed (DeCandia et al., SOSP 2007, §6.2, strategy 3, with weights). Every member that knows the
-previous ring and the new members computes the same owners, so only the member set must be agreed on.
+Tokens are dealt out by weight, as in the paper's strategy 3 (§6.2). Hashing them would let shares differ by tens of per
+cent, and a fresh layout for each change would move nearly all data.
 
-1. *Quotas*: a member's share of the tokens by weight, rounded up or down; who must give is rounded up first.
-2. *Giving*: members above their quota, and those that leave, give exactly what is too much, evenly around the ring.
-3. *Taking*: the given tokens are dealt to those below their quota (`layout.py`).
-4. *Mending*: crowded tokens are swapped, within 5% more moves than the minimum.
+1. Each member's *quota* is its share of the tokens by weight, rounded up or down.
+2. Members above their quota, and members that leave, give up their surplus, spread evenly around the ring.
+3. The freed tokens are dealt to the members below their quota (`layout`).
+4. Tokens that sit too close to others on the same host are swapped.
 
-Invariants: every member is within one token of its fair share; at most 1.05 times the fewest possible tokens move;
-equal input gives equal output, and unchanged members give unchanged owners.
-
-Rejected: a fresh layout for each member set (moves nearly everything), and consistent hashing (moves little, but its
-shares spread by tens of per cent).
+Every member ends within one token of its fair share, and at most 5% more tokens move than necessary. If the members are
+unchanged, so are the owners.
 """
 
 from __future__ import annotations
@@ -29,10 +26,10 @@ EXTRA_MOVES_PER_CENT = 5
 
 
 def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions: int, n: int) -> list[int]:
-    """The owner (a member's number) of each of the `partitions`, laid out for `n` replicas.
+    """Return the member number that owns each of the `partitions`, laid out for `n` replicas.
 
-    `previous` holds the owners of the ring before, who need not be among `members` any more; None makes a first ring.
-    Raises `CallerError` with the reason if there is no valid ring for these members.
+    `previous` holds the owners in the previous ring, or None for a new cluster. Raises `CallerError` if these members
+    cannot form a valid ring.
     """
     check_replicas(n)
     check_members(members)
@@ -57,9 +54,11 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
 
 
 def quotas(members: Sequence[Member], partitions: int, held: Mapping[int, int]) -> dict[int, int]:
-    """Member → how many tokens it shall own: its fair share by weight, rounded up or down; they sum to `partitions`.
+    """Return the number of tokens that each member should own: its share by weight, rounded so that all sum to
+    `partitions`.
 
-    `held` (member → tokens now) decides who is rounded up: first those who would otherwise have to give one more.
+    `held` is what each member owns now. Members that would otherwise have to give up one more token are rounded up
+    first.
     """
     weight = sum(member.weight for member in members)
     quota = {member.number: partitions * member.weight // weight for member in members}
@@ -72,10 +71,9 @@ def quotas(members: Sequence[Member], partitions: int, held: Mapping[int, int]) 
 
 
 def given_places(previous: Sequence[int], quota: Mapping[int, int], n: int) -> list[int]:
-    """The tokens that leave their owner, ascending: the fewest that bring everybody down to their quota.
+    """Return the tokens that must change owner to bring every member down to its quota, ascending.
 
-    Those of members that stay are chosen evenly around the ring and, where that is possible, n apart: what is given
-    goes mostly to one newcomer, whose tokens must not crowd.
+    They are chosen evenly around the ring, and n apart where possible, because most of them go to the same new member.
     """
     held = Counter(previous)
     surplus = {number: held[number] - quota.get(number, 0) for number in sorted(held)}
@@ -86,7 +84,8 @@ def given_places(previous: Sequence[int], quota: Mapping[int, int], n: int) -> l
 
 
 def _evenly_given(previous: Sequence[int], surplus: Mapping[int, int], held: Mapping[int, int], n: int) -> list[int]:
-    """`surplus[m]` tokens of each member m, one from each of as many equal arcs as there are tokens to give."""
+    """Choose `surplus[m]` tokens of each member m, by dividing the ring into equal arcs and taking one token from
+    each."""
     left = dict(surplus)
     overdue = dict.fromkeys(surplus, 0.0)
     arcs = sum(surplus.values())

@@ -1,21 +1,14 @@
-"""Layout: the order of the owners around the ring, chosen so that replicas come out as even as tokens.
+"""Orders the owners around the ring, so that an even share of tokens also gives an even share of replicas.
 
-If any n consecutive tokens lie on distinct hosts, each partition's replicas are simply the next n tokens, so a member
-holds exactly n replicas for each token that it owns, and even tokens mean even load. Where two of them share a host
-the walk skips one, and its load falls on whoever comes next. So *crowding* is counted: pairs of tokens less than n
-apart that share a host (or, much lighter, a zone).
+If any n consecutive tokens are on distinct hosts, a partition's replicas are simply the next n tokens, and the load is
+even. Where two of them share a host, the preference list skips one, and the next member gets extra load. *Crowding*
+measures this: it counts the pairs of tokens less than n apart that share a host or, with a much lower weight, a zone.
 
-Tokens are dealt in ring order: each goes to the member that is most behind its quota, where a member that would
-crowd counts as less behind. That is even for any weights, and it finds the rotation when nothing else fits (three
-hosts, n = 3). The order is varied from round to round: in a plain rotation each member has the same neighbours
-everywhere, so when it leaves, all its tokens must go to the few members that are not among them, and in uneven zones
-the same members are always skipped. What is left, most often at the seam where the ring closes, is mended by swapping
-pairs of owners.
+Tokens are dealt in ring order, each to the member that is furthest behind its quota, with a penalty for crowding. The
+order varies from round to round. In a fixed rotation a member would have the same neighbours everywhere, and when it
+left, only a few members could take its tokens. Swaps then repair the remaining crowding, usually where the ring closes.
 
-Correctness never rests on this: the walk over the preference list skips repeated hosts whatever the layout is.
-
-Rejected: random tokens (the paper's strategies 1 and 2 show the imbalance); an exact solver (claim must give the same
-answer on every member, quickly, and a seam with two crowded tokens costs a fraction of a per cent).
+The layout affects only balance. Preference lists skip repeated hosts whatever the layout is.
 """
 
 from __future__ import annotations
@@ -27,19 +20,19 @@ from quorate.base.members import Member
 HOST_CROWDING = 100
 ZONE_CROWDING = 1
 HOST_PENALTY_TOKENS = 4.0
-"""A member must be this many tokens behind its quota before it is dealt one that crowds a host."""
+"""A member must be this many tokens behind its quota before it gets a token next to another of the same host."""
 ZONE_PENALTY_TOKENS = 1.0
 VARIATION_TOKENS = 1.0
-"""How far chance moves a member in the order of dealing (see the module's text)."""
+"""The size of the pseudo-random term that varies the order of dealing."""
 SWAPS_TRIED_MAX = 8_000
-"""Bounds the time of the mending to a fraction of a second, also when hosts are so uneven that crowding must remain."""
+"""Limits `mend` to a fraction of a second, even if the hosts are so uneven that some crowding must remain."""
 SWAP_DISTANCE_MAX = 256
 
 UNOWNED = 0
 
 
 class Layout:
-    """A ring whose owners are being chosen. `owners` is read when it is done."""
+    """A ring whose owners are being chosen. Call `deal` and `mend`, and then read `owners`."""
 
     def __init__(self, owners: Sequence[int], members: Sequence[Member], n: int) -> None:
         self.owners = list(owners)
@@ -50,7 +43,7 @@ class Layout:
         self._crowdings: dict[tuple[int, ...], int] = {}
 
     def deal(self, places: Sequence[int], tokens: Mapping[int, int]) -> None:
-        """Give each member of `tokens` as many of `places` (unowned, ascending) as it says; the numbers add up."""
+        """Distribute the unowned tokens `places` (ascending), so that each member m receives `tokens[m]` of them."""
         assert len(places) == sum(tokens.values()), "as many places as tokens"
         dealt = {number: 0 for number in sorted(tokens) if tokens[number]}
         pace = {number: tokens[number] / len(places) for number in dealt}
@@ -71,9 +64,10 @@ class Layout:
                 del dealt[best]
 
     def mend(self, before: Sequence[int] | None, extra_moves: int) -> None:
-        """Swap owners where tokens crowd, as long as at most `extra_moves` more tokens leave their owner of `before`.
+        """Swap owners to reduce crowding.
 
-        Without `before`, every swap is free. Bounded by `SWAPS_TRIED_MAX`.
+        At most `extra_moves` additional tokens may leave the owner that they have in `before`. Without `before` there
+        is no such limit.
         """
         tries_left = SWAPS_TRIED_MAX
         size = len(self.owners)
@@ -92,14 +86,15 @@ class Layout:
                     crowding = self._crowding(place)
 
     def _neighbours(self, place: int) -> tuple[list[str], list[str]]:
-        """Hosts and zones of the owned tokens that are less than n away from `place`."""
+        """Return the hosts and zones of the owned tokens that are less than n away from `place`."""
         size = len(self.owners)
         around = [self.owners[(place + offset) % size] for offset in range(-self._reach, self._reach + 1)]
         owned = [number for number in around if number != UNOWNED]
         return [self._host[number] for number in owned], [self._zone[number] for number in owned]
 
     def _crowding(self, place: int) -> int:
-        """Cached, because a plan asks thousands of times about few sequences of owners, and holds up its node."""
+        """Return the crowding at `place`. It is cached, because a plan evaluates the same few sequences of owners
+        thousands of times."""
         owners, reach = self.owners, self._reach
         if reach <= place < len(owners) - reach:
             around = tuple(owners[place - reach : place + reach + 1])
@@ -114,7 +109,7 @@ class Layout:
         return found
 
     def _moves_of_swap(self, a: int, b: int, before: Sequence[int]) -> int:
-        """How many more tokens are away from their owner of `before` once the owners at `a` and `b` are swapped."""
+        """Return how many more tokens would differ from `before` if the owners at `a` and `b` were swapped."""
         owners = self.owners
         now = (owners[a] != before[a]) + (owners[b] != before[b])
         return (owners[b] != before[a]) + (owners[a] != before[b]) - now
@@ -130,7 +125,7 @@ class Layout:
 
 
 def _varied(turn: int, number: int) -> float:
-    """A number in [0, 1) that looks random and is the same on every machine."""
+    """Return a pseudo-random number in [0, 1) that is the same on every machine."""
     mixed = (turn * 0x9E3779B1 ^ number * 0x85EBCA77) & 0xFFFFFFFF
     mixed = (mixed ^ mixed >> 15) * 0x2C1B3C6D & 0xFFFFFFFF
     return (mixed ^ mixed >> 13) / 0x1_0000_0000

@@ -1,26 +1,21 @@
-"""Preference lists: which members hold a partition, and who replaces them when they do not answer.
+"""Preference lists: the members that store a partition, and those that stand in for them (the paper's §4.3).
 
-The list of a partition is found by walking the ring clockwise from its token (DeCandia et al., SOSP 2007, §4.3 and
-§6.2). The walk meets every member once; three passes over it give one total order of all members:
+A *walk* goes clockwise from the partition's token, and lists each member when it first meets it. Three passes over the
+walk then order the members:
 
-1. members that bring a host and a zone that no earlier one brought,
-2. members that bring at least a host that no earlier one brought,
-3. the rest.
+1. members on a new host in a new zone,
+2. members on a new host,
+3. all others.
 
-Each pass keeps the walk's order. The first `n` of that order are the replicas and the others are the fallbacks.
+The first n members are the replicas, and the rest are the fallbacks. As a result:
 
-Invariants:
-- the partition's owner comes first;
-- replicas never share a host while there are at least `n` hosts, and span as many zones as they can;
-- the order does not depend on `n`, so raising a bucket's `n` adds replicas and replaces none;
-- every member is in the list exactly once, also one that owns no token, so a list is never empty.
+- the partition's owner comes first, and every member appears exactly once, even if it owns no token;
+- replicas share no host if there are at least n hosts, and span as many zones as possible;
+- the order does not depend on n, so raising n adds replicas and replaces none.
 
-Walks are not made by going around the ring. The walk of a partition is the owners from there to some later partition
-and then the walk of that one, each member where it comes first. So a few *anchors* are walked once, backwards around
-the ring, and every other walk is short, however seldom some member's tokens are.
-
-Rejected: a table for all partitions made at once. A ring of 16384 partitions and 1024 members would cost seconds and
-over 100 MB; lists are made when first asked for, and a lookup after that is an index into a list.
+Lists are built on first use, because a full table for 16,384 partitions and 1,024 members would take seconds and over
+100 MB. To keep that cheap, the walks from a few *anchor* partitions are precomputed. Any other walk goes only as far as
+the next anchor, and continues with the anchor's walk.
 """
 
 from __future__ import annotations
@@ -34,25 +29,25 @@ from quorate.base.limits import REPLICAS_MAX
 from quorate.dynamo.ring.ring import Ring
 
 ANCHOR_DISTANCE = 32
-"""Partitions from one anchor to the next: the anchors take as much memory as the ring's owners for 32 members, and a
-walk costs about as much as its dictionary."""
+"""The number of partitions between two anchors. A larger distance saves memory, and makes walks longer."""
 FEW_MEMBERS_MAX = 6
-"""With so few members, many partitions have the same walk. They then share their lists."""
+"""Up to this many members, many partitions have the same walk, and share one preference list."""
 
 Replicas = tuple[int, ...]
 
 
 class PreferenceList(msgspec.Struct, frozen=True, gc=False):
-    """Who serves one partition. Members are named by their numbers."""
+    """The members that serve one partition, by number."""
 
     replicas: Replicas
-    """The home replicas, the partition's owner first; fewer than n only if the cluster has fewer members."""
+    """The replicas, starting with the partition's owner. There are fewer than n only if the cluster has fewer
+    members."""
     fallbacks: tuple[int, ...]
-    """Every other member, in their order as fallbacks for an unreachable replica."""
+    """All other members, in the order in which they stand in for an unreachable replica."""
 
 
 class PreferenceLists:
-    """The preference lists of one ring, each made once and kept for the life of this object."""
+    """The preference lists of one ring. Each is built on first use, and then cached."""
 
     def __init__(self, ring: Ring) -> None:
         self._owners = ring.owners
@@ -62,14 +57,14 @@ class PreferenceLists:
         self._walks_as_they_are = self._hosts == len(self._labels) and self._zones in (1, len(self._labels))
         self._anchors = _anchors(ring.owners, sorted(self._labels))
         self.first_alike: Sequence[int] = range(len(ring.owners))
-        """For each partition, the first one that is known to have the same walk."""
+        """For each partition, the lowest partition that is known to have the same walk."""
         if len(self._labels) <= FEW_MEMBERS_MAX:
             self.first_alike = first_equal(_walks(ring.owners, self._anchors[-1]))
         self._lists: dict[int, list[PreferenceList | None]] = {}
         self._replicas: dict[int, list[Replicas | None]] = {}
 
     def of(self, partition: int, n: int) -> PreferenceList:
-        """The list of `partition` (0…Q−1) for `n` replicas (1…16)."""
+        """Return the preference list of `partition` for `n` replicas."""
         lists = self._lists.get(n)
         if lists is None:
             _check_count(n)
@@ -83,7 +78,7 @@ class PreferenceLists:
         return found
 
     def replicas(self, partition: int, n: int) -> Replicas:
-        """`of(partition, n).replicas`, for a fraction of the price where nobody wants to know the fallbacks."""
+        """Return `of(partition, n).replicas`, without the cost of ordering the fallbacks."""
         known = self._replicas.get(n)
         if known is None:
             _check_count(n)
@@ -95,16 +90,15 @@ class PreferenceLists:
         return found
 
     def _walk(self, partition: int) -> list[int]:
-        """All members in the order in which the walk from `partition` meets them."""
+        """Return all members, in the order in which a clockwise walk from `partition` meets them."""
         assert 0 <= partition < len(self._owners), f"the ring has no partition {partition}"
         block = partition // ANCHOR_DISTANCE + 1
         return list(dict.fromkeys(self._owners[partition : block * ANCHOR_DISTANCE] + self._anchors[block]))
 
     def _order(self, partition: int, count: int) -> list[int]:
-        """The order of the members (see the module's text), right in its first `count` places.
+        """Return the members in order of preference. Only the first `count` are guaranteed to be in the right order.
 
-        A pass ends as soon as it can find nobody else: in most clusters there are few zones, or as many hosts as
-        members.
+        Each pass stops as soon as no further member can qualify, which is early in most clusters.
         """
         walk = self._walk(partition)
         if self._walks_as_they_are:
@@ -138,13 +132,13 @@ class PreferenceLists:
 
 
 def first_equal(items: Iterable[Hashable]) -> list[int]:
-    """For each item, the place of the first one that equals it."""
+    """For each item, return the index of the first item that equals it."""
     first: dict[Hashable, int] = {}
     return [first.setdefault(item, place) for place, item in enumerate(items)]
 
 
 def _walks(owners: list[int], after_last: list[int]) -> list[tuple[int, ...]]:
-    """The walks from all partitions, given the one that follows the last partition."""
+    """Return the walk from every partition. `after_last` is the walk that starts after the last partition."""
 
     @cache
     def preceded(owner: int, walk: tuple[int, ...]) -> tuple[int, ...]:
@@ -161,10 +155,9 @@ def _check_count(n: int) -> None:
 
 
 def _anchors(owners: list[int], members: list[int]) -> list[list[int]]:
-    """The walk from every partition p that is a multiple of `ANCHOR_DISTANCE`, by p / `ANCHOR_DISTANCE`; the last one
-    is of the first partition after the ring has closed.
+    """Return the walk from every `ANCHOR_DISTANCE`-th partition, followed by the walk from where the ring closes.
 
-    Members that own no token follow all others, ascending.
+    Members that own no token come last in each walk, in ascending order.
     """
     blocks = -(-len(owners) // ANCHOR_DISTANCE)
     walk = list(dict.fromkeys(owners + members))

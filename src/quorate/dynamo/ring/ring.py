@@ -1,7 +1,7 @@
-"""The ring: an immutable, versioned value that says which member owns which partition.
+"""The ring: an immutable, versioned value that says which member owns each partition.
 
-The key space of 16384 slots is cut into Q equal partitions, each of them one token that one member owns (the paper's
-strategy 3, §6.2). The preference list of a partition starts at its token and walks clockwise (`preference.py`).
+The 16,384 hash slots are divided into Q equal partitions. Each partition is one token, owned by one member (the paper's
+strategy 3, §6.2). A partition's preference list starts at its token and walks clockwise (`preference`).
 """
 
 from __future__ import annotations
@@ -16,32 +16,32 @@ from quorate.base.members import Member
 from quorate.base.ranges import Count, Number, Text
 
 Owners = Annotated[list[Number], Meta(min_length=1, max_length=SLOTS)]
-"""By partition."""
+"""The member number that owns each partition."""
 FurtherOwners = Annotated[dict[Text, Owners], Meta(max_length=REGIONS_MAX)]
-"""By region."""
+"""The owners of the partitions in each region, by region name."""
 
 
 Members = Annotated[list[Member], Meta(min_length=1, max_length=2 * MEMBERS_MAX)]
-"""Of one side of a plan, or of both."""
+"""A list of members. During a membership change it holds both the old and the new ones."""
 
 
 class Ring(msgspec.Struct, frozen=True):
-    """Who owns what, at one version. `owners[p]` is the number of the member that owns partition p."""
+    """One version of the ring. `owners[p]` is the number of the member that owns partition p."""
 
     cluster_id: Text
     version: Count
     members: Members
     owners: Owners
     further: FurtherOwners = {}
-    """The owners in each region but the first, which `owners` are of."""
+    """The owners in each region after the first. `owners` covers the first region."""
 
     @property
     def partitions(self) -> int:
-        """Q, a power of two up to 16384."""
+        """The number of partitions, Q: a power of two up to 16,384."""
         return len(self.owners)
 
     def member(self, number: int) -> Member:
-        """The member with this number; raises `KeyError`."""
+        """Return the member with this number. Raises `KeyError` if there is none."""
         for member in self.members:
             if member.number == number:
                 return member

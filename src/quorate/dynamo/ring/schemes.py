@@ -1,4 +1,9 @@
-"""Schemes and quorums."""
+"""Quorums, and the *schemes* that group buckets with the same placement.
+
+Buckets with the same N have the same replicas for each partition, so they share preference lists and Merkle trees. In a
+steady cluster with one region, a bucket's scheme is simply its N. Otherwise the scheme also encodes the bucket's
+regions, and both the old and the new value of whatever a plan changes.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +15,16 @@ import msgspec
 from quorate.base.limits import REGIONS_MAX, REPLICAS_MAX
 
 ALL: Final = 0
-"""Stands for all regions where a set of them is named by its bits."""
+"""The bit set that means "every region". Other sets have one bit for each region."""
 TOGETHER: Final = 1 << REGIONS_MAX
-"""Beside those bits: the replicas in these regions are the replicas of one ring. A majority of all of them decides."""
+"""A flag in a set of regions: their replicas form a single group, and a majority of that group decides."""
 
 
 Scheme = int
-"""What buckets have in common whose keys are placed alike: their n, and the regions that keep them. Of buckets for
-which a plan changes any of that, `scheme_of`."""
+"""Identifies a placement of keys. `scheme_of` builds it."""
 _SHIFT: Final = 8
 _COPIED: Final = 1 << 2 * _SHIFT - 1
-"""In a bit that no n needs, because schemes are stored in four bytes."""
+"""The flag for non-voting copies. It uses a spare bit of N, because a stored scheme has only four bytes."""
 
 assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
 
@@ -28,10 +32,10 @@ assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
 def scheme_of(
     before: int, after: int, regions_before: int = ALL, regions_after: int = ALL, copied: bool = False
 ) -> Scheme:
-    """The scheme of buckets that have `before` replicas on the one side of the plan and `after` on the other.
+    """Return the scheme of buckets that have `before` replicas before a plan and `after` replicas after it.
 
-    `regions_…`: the bits of the regions that keep them (`regions.bits_of`): of both sides, or `ALL`. `copied`: the
-    other regions keep non-voting copies, on both sides.
+    `regions_before` and `regions_after` are bit sets of the regions that store the buckets. `copied` means that the
+    other regions keep non-voting copies on both sides.
     """
     count = before if before == after else before << _SHIFT | after
     regions = regions_after if regions_before == regions_after else regions_before << _SHIFT | regions_after
@@ -39,7 +43,7 @@ def scheme_of(
 
 
 def is_copied(scheme: Scheme) -> bool:
-    """Do the regions that do not decide these buckets keep non-voting copies?"""
+    """True if the regions that do not vote on these buckets keep non-voting copies of them."""
     return bool(scheme & _COPIED)
 
 
@@ -49,41 +53,41 @@ def _pair(bits: int) -> tuple[int, int]:
 
 
 def counts_of(scheme: Scheme) -> tuple[int, int]:
-    """n on the side before, and on the side after."""
+    """Return the scheme's N before and after the plan."""
     return _pair(scheme & _COPIED - 1)
 
 
 def regions_kept(scheme: Scheme) -> tuple[int, int]:
-    """The bits of the regions on the side before, and on the side after."""
+    """Return the bit sets of the scheme's regions before and after the plan."""
     return _pair(scheme >> 2 * _SHIFT)
 
 
 def changes_nothing(scheme: Scheme) -> bool:
-    """Are both sides of the plan alike for it?"""
+    """True if the scheme has the same N and the same regions before and after the plan."""
     return counts_of(scheme)[0] == counts_of(scheme)[1] and regions_kept(scheme)[0] == regions_kept(scheme)[1]
 
 
 class Quorum(msgspec.Struct, frozen=True):
-    """One combination of n, r and w that buckets, or requests, use."""
+    """A bucket's N, R and W, and the regions that store it."""
 
     n: int
     r: int
     w: int
     former: Quorum | None = None
-    """What it is on the side before, if the plan under way changes it."""
+    """The quorum before the current plan, if the plan changes it."""
     regions: int = 0
-    """Which regions keep these buckets (`regions.bits_of`)."""
+    """The bit set of the regions that store the bucket."""
     copied: bool = False
-    """The other regions keep non-voting copies. Only for conflicts=none buckets."""
+    """True if the other regions keep non-voting copies. Only `conflicts=none` buckets have those."""
 
     @property
     def before(self) -> Quorum:
-        """As it is on the side before."""
+        """The quorum that applied before the current plan."""
         return self.former or self
 
     @property
     def after(self) -> Quorum:
-        """As it is on the side after."""
+        """The quorum that applies after the current plan."""
         return self if self.former is None else msgspec.structs.replace(self, former=None)
 
     @property
@@ -92,11 +96,12 @@ class Quorum(msgspec.Struct, frozen=True):
 
     @property
     def overlaps(self) -> bool:
-        """Is it promised that a read sees what was acknowledged before? If not, no reader needs to be barred."""
+        """True if R + W > N, so that every read sees every write acknowledged before it."""
         return self.r + self.w > self.n
 
     def filled_min(self, after: int) -> int:
-        """How many of `after` replicas of the side after must hold everything, if the plan changes this quorum."""
+        """Return how many of the `after` new replicas must have bootstrapped before a plan may switch to this
+        quorum."""
         return min(after, max(after - self.r + 1, self.w))
 
 
@@ -108,13 +113,12 @@ def sources_awaited(
     quorums: Iterable[Quorum],
     stays: bool = False,
 ) -> list[int]:
-    """The `replicas` with which a copy must still be compared until it counts as filled; empty: it does.
+    """Return the `replicas` that a bootstrapping copy must still be compared with. Empty means that it is complete.
 
-    `compared` are those that it was compared with (for a plan: at `began` or a later version); `lost` are those that
-    have stopped for good, or whose own copies were lost; `down` is this node's own opinion of who cannot be asked now;
-    `quorums` are those with the placement's scheme. One that `stays` is a replica before as well: it has been compared
-    with itself, unless it is `lost`, and is asked for no more than the rule. The members come in the order of
-    preference, those that are down last. If only such are left, filling waits for some of them to come back.
+    `compared` are the replicas that it has been compared with. `lost` are those that are gone for good or have lost
+    their own data, and `down` those that cannot be reached now. A copy needs enough sources to intersect every write
+    quorum in `quorums`. A new copy also waits for all other reachable replicas; one that `stays` (it was a replica
+    before the plan) does not. Unreachable replicas come last in the result.
     """
     living = [number for number in replicas if number not in lost]
     left = [number for number in living if number not in compared]
@@ -125,5 +129,6 @@ def sources_awaited(
 
 
 def sources_needed(before: Sequence[int], living: Sequence[int], quorum: Quorum) -> int:
-    """How many of the living replicas are in every W of them: o − W + 1, as far as there are so many."""
+    """Return how many `living` replicas it takes to intersect every write quorum of `before`: N − W + 1, or all of
+    them."""
     return min(max(1, len(before) - quorum.before.w + 1), len(living))

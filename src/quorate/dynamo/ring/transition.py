@@ -1,24 +1,16 @@
-"""Transitions: how a change of the ring goes through versions, so that no request ever falls between two rings.
+"""What a ring stores about a membership change that is under way.
 
-A change of topology is a plan (`plan.py`) with two *sides*: who owned what before it, and who shall own what after it.
-It takes three versions of the ring, or four if members join, each decided by the members of the version before:
+A change follows a *plan* with two *sides*: the owners before it, and the owners after it. The ring passes through these
+stages, one version each, so that nodes one version apart still have overlapping quorums:
 
-    steady      reads and writes: before            the ring as it was
-    CONNECT     reads and writes: before            newcomers open their stores and connect; skipped if nobody joins
-    READ_OLD    reads: before, writes: both         the new replicas are filled
-    READ_NEW    reads: after,  writes: both         nobody is waited for but lagging readers
-    steady      reads and writes: after             who owns no longer drops what it holds
+    steady      read and write: before
+    CONNECT     read and write: before       new members connect; skipped if there are none
+    READ_OLD    read: before, write: both    the new replicas bootstrap
+    READ_NEW    read: after,  write: both    nodes that still read the old side catch up
+    steady      read and write: after        former replicas drop their data
 
-When a stage may follow is said, and proven, in `advance.py`; who is asked for a key in each of them in `joint.py`.
-Until READ_NEW a plan can be aborted: one version, back to the side before. From READ_NEW it only goes forward, since
-what was read from the side after must stay readable; to undo it, make the opposite plan.
-
-Invariants: one plan at a time; `owners` is always the side that is read, and `members` everybody who takes part; a
-change that leaves all preference lists as they are (a name, an address) is one version and no transition.
-
-Rejected: a stage for each partition (thousands of decisions for what three do; partitions whose replicas stay the same
-are not affected anyway), and one joint stage instead of two (then a reader of the side after and a writer to the side
-before could be one version apart, and miss each other).
+Only one plan runs at a time. `owners` is always the side that is read, and `members` includes both sides.
+`node.membership.plans` moves a ring through the stages.
 """
 
 from __future__ import annotations
@@ -34,80 +26,82 @@ from quorate.dynamo.ring.ring import FurtherOwners, Members, Owners, Ring
 
 
 class Stage(IntEnum):
-    """How far a plan is."""
+    """The progress of a plan."""
 
     CONNECT = 0
-    """Requests are served as if there were no plan. A newcomer may be gone for good, and nothing depends on it."""
+    """Requests are served as if there were no plan, so a new member that never connects does no harm."""
     READ_OLD = 1
-    """Writes go to both sides, from here on."""
+    """From this stage on, writes go to both sides."""
     READ_NEW = 2
 
 
 class Side(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One of the two rings between which a plan moves. `owners[p]` is the number of the member that owns p."""
+    """The members and owners before a plan, or after it. `owners[p]` is the number of the member that owns partition
+    p."""
 
     members: Members
     owners: Owners
     further: FurtherOwners = {}
-    """As in a `Ring`."""
+    """The owners in each region after the first."""
 
 
 class Transition(msgspec.Struct, frozen=True):
-    """A plan that is under way; what is in a ring between two steady ones."""
+    """The plan that is under way, and its current stage."""
 
     plan: Text
     """The plan's id."""
     stage: Stage
     began: Count
-    """The version that was the first of READ_OLD. A replica is filled *for* this version, and for no other plan."""
+    """The first ring version of the stage READ_OLD. A replica reports that it has bootstrapped for this version, which
+    identifies the plan."""
     since: Count
-    """The version that was the first of this stage. Who has confirmed it, or a later one, acts by the stage."""
+    """The first ring version of the current stage."""
     before: Side
     after: Side
     stopped: Numbers = []
-    """Members of the side before of which the operator says that they have stopped for good, and that what only they
-    hold is given up. They answer nobody, so nobody waits for them."""
+    """The members that the operator has declared permanently lost. The plan does not wait for them, and gives up data
+    that only they hold."""
     fills_next_first: bool | msgspec.UnsetType = msgspec.UNSET
-    """A region that becomes the first one of a bucket is filled from the one that was, which alone is sure to know
-    what was taken (`node.leases.first_region`). Not encoded otherwise."""
+    """True if a region that becomes a bucket's first region must bootstrap from the previous first one, which alone
+    knows every pop (`node.leases.first_region`). Not encoded otherwise."""
 
     @property
     def reads_before(self) -> bool:
-        """Is it the side before that is read?"""
+        """True while reads still go to the side before the plan."""
         return self.stage != Stage.READ_NEW
 
     @property
     def joining(self) -> list[int]:
-        """Those who are on the side after alone: their numbers, ascending."""
+        """The numbers of the members that the plan adds, ascending."""
         return _only(self.after, self.before)
 
     @property
     def leaving(self) -> list[int]:
-        """Those who are on the side before alone: their numbers, ascending."""
+        """The numbers of the members that the plan removes, ascending."""
         return _only(self.before, self.after)
 
 
 def side_of(ring: Ring) -> Side:
-    """Who owns what in a steady ring."""
+    """Return the members and owners of a ring that has no plan under way."""
     return Side(ring.members, ring.owners, ring.further)
 
 
 class StagedRing(Ring, frozen=True):
-    """A ring with what it must remember to be changed: the plan under way, and who has been a member."""
+    """A ring together with the plan that is under way and the list of former members."""
 
     transition: Transition | None = None
     departed: Annotated[list[Departed], msgspec.Meta(max_length=NUMBER_MAX)] = []
     last_number: Count = 0
-    """The highest number that a member was ever given, whether its plan was finished or not."""
+    """The highest member number ever assigned, including by aborted plans."""
 
     @property
     def stopped(self) -> list[int]:
-        """Of the plan under way (see `Transition`); nobody if there is none."""
+        """The members that the current plan treats as permanently lost. Empty if there is no plan."""
         return self.transition.stopped if self.transition is not None else []
 
 
 def staged(ring: Ring) -> StagedRing:
-    """`ring` as one that can be changed; the same object if it is one already."""
+    """Return `ring` as a `StagedRing`, without a plan unless it has one already."""
     if isinstance(ring, StagedRing):
         return ring
     last = max(member.number for member in ring.members)

@@ -1,8 +1,4 @@
-"""What a valid ring is, and the reasons for which a plan is refused.
-
-A ring is checked where it is made and may be checked again wherever it arrives from: nothing here depends on how the
-owners were chosen. Reasons are written for the operator who asked for the change.
-"""
+"""The rules for a valid ring. The errors are written for the operator who asked for the change."""
 
 from __future__ import annotations
 
@@ -16,13 +12,14 @@ from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
 
 BALANCE_TOLERANCE = 0.05
-"""How far a member may be from its fair share of the tokens, unless one token is more than that."""
+"""The fraction by which a member's tokens may differ from its fair share. A difference of one token is always
+allowed."""
 MEMBER_NUMBER_MAX = (1 << 16) - 1
-"""The number is half of an actor's name in every clock (`dynamo/versions/record.py`): 16 bits."""
+"""A member's number takes 16 bits of an actor's id in version vectors."""
 
 
 def check_partitions(partitions: int, members: int) -> None:
-    """Raise `CallerError` unless `partitions` is a power of two, at most 16384 and at least `members`."""
+    """Raise `CallerError` unless `partitions` is a power of two, at most 16,384, and at least `members`."""
     if not 1 <= partitions <= SLOTS or partitions & (partitions - 1):
         raise CallerError(f"the number of partitions must be a power of two from 1 to {SLOTS}; got {partitions}")
     if partitions < members:
@@ -36,7 +33,7 @@ def check_replicas(n: int) -> None:
 
 
 def check_members(members: Sequence[Member]) -> None:
-    """Raise `CallerError` unless numbers, ids and names are unique and every member can carry load."""
+    """Raise `CallerError` unless the members' numbers, ids and names are unique, and their weights are in range."""
     if not 1 <= len(members) <= MEMBERS_MAX:
         raise CallerError(f"a cluster has from 1 to {MEMBERS_MAX} members; got {len(members)}")
     numbers: set[int] = set()
@@ -63,10 +60,8 @@ def check_members(members: Sequence[Member]) -> None:
 
 
 def check_ring(ring: Ring, n: int) -> None:
-    """Raise `CallerError` with the reason unless `ring` is balanced and places `n` replicas as it must.
-
-    Costs one preference list for each partition.
-    """
+    """Raise `CallerError` unless `ring` is balanced, and puts each partition's `n` replicas on as many hosts as
+    possible."""
     check_replicas(n)
     check_members(ring.members)
     check_partitions(ring.partitions, len(ring.members))

@@ -1,14 +1,13 @@
-"""Candidates: nodes that wait to become members, as this node has heard of them.
+"""Tracks candidates: the nodes that are waiting to join the cluster.
 
-A candidate says who it is about once a second, to every member that it can reach; so each member knows it, and any of
-them can be told to let it in. It is forgotten when it falls silent. If there are too many, the one that was silent for
-longest makes room, so that invented ones keep nobody out. What it claims is checked before it is kept.
+A candidate announces itself about once a second to every member that it can reach, so an operator can admit it through
+any of them. It is forgotten when it falls silent. If there are too many, the one that has been silent longest is
+dropped.
 
-A candidate with the name of a member is that member, whose disk was lost: it gets its identity back, without an
-operator, once more than half of the other members have tried and none of them got an answer from the former process.
-If another host is out of reach as well, the network may be split, and the missing members may go on with each other
-and acknowledge writes that nobody here has. Then an operator has to say what is lost. If former and new process still
-meet, the members refuse one of them (`node.peers.known_incarnations`).
+A candidate with the name of a member is that member after the loss of its disk. It gets its identity back automatically
+once more than half of the other members have failed to reach the old process. If another host is unreachable too, the
+network may be split, and an operator must decide what is lost. Should the old and the new process ever meet, the
+members refuse one of them (`node.peers.known_incarnations`).
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be join
 
 
 class Candidates:
-    """By id."""
+    """The candidates that this node has recently heard from."""
 
     def __init__(self, ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing) -> None:
         self._ports = ports
@@ -54,7 +53,7 @@ class Candidates:
         self._heard: dict[str, tuple[Candidacy, float]] = {}
 
     def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
-        """Note who asks, and tell it where it stands."""
+        """Record a candidate's announcement, and answer with the current ring and its status."""
         members = self._view.ring.members
         known = any(member.id == message.id for member in members)
         ring = self._rings.chain.confirmed
@@ -70,7 +69,7 @@ class Candidates:
         answer(reply)
 
     def present(self) -> list[tuple[Candidacy, float]]:
-        """Those that have been heard of lately: (what it said, when: monotonic milliseconds)."""
+        """Return the latest announcement of each current candidate, with its monotonic time of arrival."""
         now_ms = self._ports.clock.monotonic_ms()
         members = {member.id: True for member in self._view.ring.members}
         self._heard = {
@@ -79,8 +78,10 @@ class Candidates:
         return list(self._heard.values())
 
     def called(self, name: str, if_member: str = "") -> list[Candidacy]:
-        """The candidate with this name or id, or those that are the workers of the host of this name; raises
-        `CallerError`, with `if_member` if it has joined already."""
+        """Return the candidate with this name or id, or all waiting workers of the host with this name.
+
+        Raises `CallerError` if there is none. `if_member` is appended to the error if the node has already joined.
+        """
         present = [found for found, _ in self.present()]
         found = called(present, name)
         for candidate in found:
@@ -98,7 +99,8 @@ class Candidates:
         return found
 
     def in_region(self, region: str) -> list[Candidacy]:
-        """All candidates in this region, in the same order at every member. Raises `CallerError` if there are none."""
+        """Return the candidates in `region`, in the same order on every member. Raises `CallerError` if there are
+        none."""
         present = sorted((found for found, _ in self.present()), key=lambda one: (one.name, one.id))
         found = [candidate for candidate in present if candidate.region == region]
         if not found:
@@ -110,7 +112,7 @@ class Candidates:
         return found
 
     def rows(self) -> list[dict[str, Any]]:
-        """For people."""
+        """Return the candidates as rows for `quorate members`."""
         now_ms = self._ports.clock.monotonic_ms()
         fields = ("name", "id", "host", "zone", "weight", "peer_address", "client_address")
         return [
@@ -123,7 +125,8 @@ class Candidates:
         ]
 
     def _give_back(self, former: Member, reply: CandidacyReply, answer: Callable[[CandidacyReply], None]) -> None:
-        """Answer a node with an empty disk and the name of the member `former`."""
+        """Give a node with an empty disk the identity of the member `former`, unless the old process may still be
+        running."""
         if not self._view.serves:
             answer(replace(reply, waits_for=self._rings.why_not_serving))
             return
@@ -165,7 +168,7 @@ class Candidates:
         self._heard.pop(message.id, None)
         if len(self._heard) >= CANDIDATES_MAX and len(self.present()) >= CANDIDATES_MAX:
             del self._heard[next(iter(self._heard))]
-        self._heard[message.id] = (message, self._ports.clock.monotonic_ms())  # The last heard is the last one.
+        self._heard[message.id] = (message, self._ports.clock.monotonic_ms())  # The dict stays ordered by time.
 
     def _own_peer_address(self) -> str:
         ring = self._view.ring
@@ -173,14 +176,14 @@ class Candidates:
         return own[0].peer_address if own else "HOST:PEERPORT"
 
     def _fault(self, message: Candidacy) -> str:
-        """Why this node can never be let in as it is; empty if it can."""
+        """Return the reason why this candidate can never join, or "" if it can."""
         if any(gone.id == message.id for gone in self._view.ring.departed):
             return f"{message.name} was removed from this cluster: give it an empty data directory to join anew"
         return malformed(message)
 
 
 def malformed(message: Candidacy) -> str:
-    """Why what a candidate says about itself can be no member; empty if it can."""
+    """Return the reason why a candidate's description of itself is invalid, or "" if it is valid."""
     texts = (message.name, message.host, message.zone, message.region, message.software, message.engine)
     if len(message.id) != _ID_DIGITS or not message.name or max(map(len, texts)) > MEMBER_TEXT_CHARACTERS_MAX:
         return "what the candidate says about itself is malformed"
@@ -197,7 +200,7 @@ def malformed(message: Candidacy) -> str:
 
 
 def as_member(candidate: Candidacy, number: int) -> Member:
-    """What the candidate will be in the ring."""
+    """Return the ring entry that the candidate gets as member `number`."""
     return Member(
         number=number,
         id=candidate.id,

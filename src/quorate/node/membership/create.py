@@ -1,7 +1,6 @@
-"""The first ring of a cluster: the only one that is made from nothing.
+"""Creates a cluster's first ring, and assigns partitions region by region.
 
-Every later version is a function of the one before it (`claim.py`), decided by the members. Two of the choices made
-here hold for the life of the cluster: its id, and the number of its partitions.
+Every later ring is derived from its predecessor. The cluster's id and its number of partitions never change.
 """
 
 from __future__ import annotations
@@ -17,16 +16,16 @@ from quorate.node.membership.regions import check_regions, members_by_region, ow
 
 
 def create_ring(cluster_id: str, members: Sequence[Member], partitions: int, n: int = 3) -> Ring:
-    """Version 1 of a cluster's ring. `partitions` is Q, `n` the number of replicas that the ring is laid out for.
+    """Return version 1 of a ring with this many `partitions`, laid out for `n` replicas.
 
-    Raises `CallerError` with the reason if no valid ring can be made of this.
+    Raises `CallerError` if the members cannot form a valid ring.
     """
     side = claim_regions(None, members, partitions, n)
     return Ring(cluster_id, 1, side.members, side.owners, side.further)
 
 
 def claim_regions(previous: Side | None, members: Sequence[Member], partitions: int, n: int) -> Side:
-    """The side on which these `members` own the `partitions`, each region by itself; as `claim`."""
+    """Assign the `partitions` to `members`, by running `claim` separately for each region."""
     check_members(members)
     check_regions(members)
     found = members_by_region(members)
@@ -40,7 +39,7 @@ def claim_regions(previous: Side | None, members: Sequence[Member], partitions: 
 
 
 def _renamed(previous: Side, members: Mapping[str, Sequence[Member]]) -> dict[str, list[int]]:
-    """The owners before, by region. One that has another name now, and members that it had before, keeps its owners."""
+    """Return the previous owners by region. A region whose members all moved to a new region name keeps its owners."""
     owned = owners_by_region(previous)
     region_before = {member.number: member.region for member in previous.members}
     names: dict[str, str] = {}

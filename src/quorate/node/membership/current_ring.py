@@ -1,22 +1,15 @@
-"""The ring's keeper: which ring this node goes by, made durable before anything is done under it.
+"""Decides which ring this node uses, and makes each ring durable before the node acts on it.
 
-Everything that changes the ledger (`node.membership.paxos.ledger`) comes through `make_durable`: it has the newest
-state synced, and only then gives out the reply, and lets the node go by the newest ring that is durable now. So a node
-*confirms* a ring just by acting by it, and no crash takes it back (the rules F and T of
-`node.membership.plans.advance`).
+Every change to the Paxos ledger goes through `make_durable`, which syncs it before any reply leaves or a new ring takes
+effect. So a node confirms a ring simply by acting on it, and no crash can undo that. `plans.advance` relies on this.
 
-Fencing. A request between nodes carries the ring version of its sender. If that is this node's, it is carried out. If
-it is older, it is refused, and the newer ring is sent along. If it is newer, this node lacks a ring: it asks the sender
-for it and *parks* the request until it goes by that one; the sender notices nothing but a few milliseconds.
+Requests between nodes carry their sender's ring version. A request with an older version is rejected, and the sender is
+sent the newer ring. A request with a newer version is *parked* while this node fetches that ring. A coordinator that
+was rejected waits for the newer ring (`when_newer`), and restarts its operation.
 
-Operations under way at a coordinator that is refused wait for the newer ring (`when_newer`) and begin again under it.
-
-A store that was set back to the time when its host was the whole cluster knows nobody to ask. The others know it, and
-dial it once a second. So if it may be an older copy of itself, it *waits for members*: it serves when it has met them,
-or after `HESITATION_MS` without any.
-
-Invariants: what is parked, and how often a ring is asked for or sent, is bounded; a ring that cannot be read is never
-adopted. Rejected: adopting before the sync (after a power cut, the node would serve the older ring once more).
+A store may have been restored from the time when its host was the whole cluster, and so know no other members. Those
+dial it once a second. If a store of one host may be such a copy, the node waits `HESITATION_MS` for them before it
+serves.
 """
 
 from __future__ import annotations
@@ -47,13 +40,13 @@ log = logging.getLogger(__name__)
 
 LEDGER_KEY: Final = b"ring"
 FILLED_KEY: Final = b"filled"
-"""The plan for which this node is filled (`plan_bootstrap`)."""
+"""Stores the plan for which this node has finished bootstrapping (`plans.bootstrap`)."""
 PARKED_MESSAGES_MAX: Final = 8_192
 PARKED_BYTES_MAX: Final = 32 * MIB
 PARKED_MAX_MS: Final = 10_000.0
 HESITATION_MS: Final = 2.0 * RECONNECT_DELAY_MAX_MS
 ASK_INTERVAL_MS: Final = 100.0
-"""Between two questions to the same member for its ring."""
+"""The minimum time between two requests to the same member for its ring."""
 
 NOT_TOLD: Final = (
     "this node's store is new, or was set back to an earlier state: it waits for the other nodes; ask one of them"
@@ -75,7 +68,7 @@ class _Parked(msgspec.Struct, gc=False):
 
 
 class CurrentRing(LocalRing):
-    """One node's rings. Made before everything else, since all parts look at its `view`."""
+    """One node's durable ring and Paxos ledger. It is created first, because all other parts use its `view`."""
 
     view: NodeView
 
@@ -88,49 +81,53 @@ class CurrentRing(LocalRing):
         meets_others: Callable[[], bool],
         on_failure: Callable[[StorageError], None],
     ) -> None:
-        """`founding` is the ring that the assembly knows; what the store has counts more, unless it is older.
-        `newborn`: the identity of this member was made just now, so it cannot have voted. `new_cluster`: no member has
-        served by `founding` yet, so an empty store has lost nothing. `meets_others()`: is any other member connected?
-        Raises `StorageError`, `StartupError`."""
+        """Open the ledger. Raises `StorageError` or `StartupError`.
+
+        `founding` is the ring from the cluster file; a newer one in the store takes precedence. `newborn` means that
+        this member's identity was just created, so it cannot have voted. `new_cluster` means that no member has served
+        yet, so an empty store has lost nothing. `meets_others()` returns whether any other member is connected.
+        """
         self._ports = ports
         self._meets_others = meets_others
         self._on_failure = on_failure
         self.on_adopted: Callable[[], None] = lambda: None
-        """Called when the node goes by a newer ring."""
+        """Called after the node has switched to a newer ring."""
         self.on_connection: Callable[[int], None] = lambda member: None
         """Called with each member that connects, before its first message."""
         self.on_message: Callable[[int, PeerMessage, float], None] = lambda member, message, age_ms: None
-        """Takes what was parked."""
+        """Handles a parked request once the newer ring has arrived."""
         self.on_fork: Callable[[RingValue], None] = lambda ring: None
-        """Called with a ring that was decided, and is not in the history of this node's."""
+        """Called with a decided ring that is not in the history of this node's ring."""
         self.on_forgotten: list[Callable[[], None]] = []
-        """Called when the memory of this node's votes is lost."""
+        """Called when this node finds that it has lost the record of its votes."""
         saved, is_suspected = self._opened(founding, newborn, new_cluster)
         self.chain = RingChain(ports.number, saved)
         self._founding = founding
         self._present = saved.ring
-        """What the view shows."""
+        """The ring that `view` currently shows."""
         super().__init__(NodeView(ports.number, of_value(saved.ring)))
         self.left_none_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
-        """No bucket has left `conflicts=none` after this Unix time; 0: never. The ring does not tell, so after a start
-        this is the time of the start."""
+        """No bucket has left `conflicts=none` after this Unix time; 0 if none ever has. The ring does not record it, so
+        after a restart this is the time of the restart."""
         self.view.awaits_members = is_suspected and hosts_of(self.view.ring.members) == 1
         if self.chain.memory is not Memory.LOST and not self.doubted:
             self.view.start_serving()
         self.founded = False
-        """The cluster was made when this node began, as far as is known."""
+        """True if, as far as this node knows, the cluster was founded when the node started."""
         self._parked: list[_Parked] = []
         self._parked_bytes = 0
         self._waiting: list[tuple[int, Callable[[], None]]] = []
         self._asked: dict[int, tuple[float, int]] = {}
-        """Member → when it was asked last, and for which version."""
+        """For each member, when this node last asked for its ring, and for which version."""
         self._told: dict[int, int] = {}
-        """Member → the ring version that it was sent over its present connection."""
+        """For each member, the ring version last sent to it over the current connection."""
         self.failed = False
-        """A state could not be made durable: nothing more is decided, learned or voted on until a restart."""
+        """True after the ledger could not be written. The node then neither votes nor learns rings until it
+        restarts."""
 
     def start(self) -> None:
-        """Learn the assembly's ring if it is the newer one: the store alone may have been set back."""
+        """Adopt the ring from the cluster file if it is newer, which it is if only the store was restored from a
+        copy."""
         if self.view.awaits_members:
             self._ports.scheduler.call_later(HESITATION_MS, self._hesitate_no_more)
         if self._founding.position > self.chain.ring.position:
@@ -149,20 +146,20 @@ class CurrentRing(LocalRing):
 
     @property
     def why_not_serving(self) -> str:
-        """Why this node serves nothing (`NodeView.serves`)."""
         return self.view.wrong_clock or (WIPED if self.chain.wiped else NOT_TOLD)
 
     @property
     def doubted(self) -> bool:
-        """May this store be an older copy of itself? `node.peers.known_incarnations` finds out."""
+        """True if this store may be an older copy of itself. `node.peers.known_incarnations` settles the question."""
         return self.chain.doubted
 
     def trust(self) -> None:
-        """It is the latest state: what it remembers of its votes is all that there is."""
+        """Record that the store is its own latest state, so that its record of votes is complete."""
         self.make_durable(self.chain.doubt(False), lambda _: None)
 
     def forget(self) -> None:
-        """It is not: nothing is known of the votes that it has given since. `voter_recovery` asks the others."""
+        """Record that the store is an older copy, whose later votes are unknown. Stops serving until voter recovery
+        ends."""
         self.view.stop_serving()
         self.make_durable(self.chain.forget(), lambda _: self._forgotten())
 
@@ -173,9 +170,10 @@ class CurrentRing(LocalRing):
     # --- durability ---
 
     def make_durable(self, held: Held[T], then: Callable[[T], None], failed: Callable[[], None] = lambda: None) -> None:
-        """Make durable what `held` rests on, go by the newest ring that is durable, then hand out the reply.
+        """Sync the ledger state that `held` depends on, switch to the newest durable ring, and call `then` with the
+        reply.
 
-        `failed` is called instead if the disk does not take it, now or before.
+        Calls `failed` instead if this or an earlier write to the ledger has failed.
         """
         if self.failed:
             failed()
@@ -202,7 +200,7 @@ class CurrentRing(LocalRing):
             synced(error)
 
     def _opened(self, founding: RingValue, newborn: bool, new_cluster: bool) -> tuple[LedgerState, bool]:
-        """The ledger to start with, and whether the store may have been set back. A new or changed one is written."""
+        """Load or create the ledger. Also returns whether the store may be an older copy of itself."""
         saved, witness = self._load(), self._ports.engine.report.witness
         if saved is None:
             memory = Memory.WHOLE if newborn else Memory.LOST
@@ -215,7 +213,7 @@ class CurrentRing(LocalRing):
         return saved, False
 
     def _load(self) -> LedgerState | None:
-        """The stored ledger. One of a lower feature level is migrated, and stored again."""
+        """Return the stored ledger, after migrating it if it has a lower feature level."""
         raw = load(self._ports.engine, LEDGER_KEY)
         if raw is None:
             return None
@@ -260,7 +258,7 @@ class CurrentRing(LocalRing):
     # --- learning and telling ---
 
     def learn(self, ring: RingValue) -> None:
-        """`ring` was decided, says somebody. Raises `PeerError` if it cannot have been."""
+        """Adopt `ring`, which a peer reports as decided, if it is newer. Raises `PeerError` if it is invalid."""
         if ring.position <= self.chain.ring.position:
             held = self.chain.learn(ring)
             if held.take() is None and held.saved() is Verdict.FORKED:
@@ -280,8 +278,8 @@ class CurrentRing(LocalRing):
             self._ports.transport.send(member, Announcement(self.for_member(member, ring)))
 
     def ask(self, member: int, wanted: int = 0) -> None:
-        """Ask `member` for its ring, unless it was asked a moment ago, when it may have had the version that is wanted
-        already (0: whatever is newer)."""
+        """Ask `member` for its ring, unless it was asked a moment ago for at least the version `wanted` (0: any newer
+        one)."""
         now_ms = self._ports.clock.monotonic_ms()
         asked_ms, asked_for = self._asked.get(member, (-ASK_INTERVAL_MS, 0))
         if now_ms - asked_ms < ASK_INTERVAL_MS and wanted <= asked_for:
@@ -291,7 +289,7 @@ class CurrentRing(LocalRing):
         self._ports.transport.send(member, RingAsk(*ring.position, ring.digest))
 
     def tell(self, member: int) -> None:
-        """Send `member` this node's ring, unless it was sent already."""
+        """Send this node's ring to `member`, unless it has been sent on this connection."""
         ring = self.chain.confirmed
         if self._told.get(member) == ring.version:
             return
@@ -299,12 +297,14 @@ class CurrentRing(LocalRing):
             self._told[member] = ring.version
 
     def for_member(self, member: int, ring: RingValue) -> RingValue:
-        """`ring` as `member` may have it. One that has left gets no newer secrets. Its ring may be another one by that,
-        so it takes no part in finding forks."""
+        """Return `ring` as `member` may see it. A former member gets no new secrets.
+
+        That changes the ring's digest, so former members take no part in detecting forks.
+        """
         return ring if member in self.view.names else without_newer_secrets(ring)
 
     def on_connected(self, member: int) -> None:
-        """Whoever has the older ring gets the newer one at once: a question costs a few bytes, and no gossip round."""
+        """Ask a member that has just connected for its ring, without waiting for a round of gossip."""
         self._told.pop(member, None)
         self._asked.pop(member, None)
         self.on_connection(member)
@@ -313,7 +313,8 @@ class CurrentRing(LocalRing):
     # --- fencing ---
 
     def admits(self, member: int, message: Versioned, age_ms: float) -> bool | None:
-        """What to do with a request of another ring version: False, refuse it as stale; None, it is parked."""
+        """Handle a request with another ring version: reject it as stale (False), or park it until that ring arrives
+        (None)."""
         if message.ring_version < self.view.version:
             self._ports.count("requests_of_an_older_ring")
             self.tell(member)
@@ -331,7 +332,6 @@ class CurrentRing(LocalRing):
         return None
 
     def when_newer(self, version: int, go_on: Callable[[], None]) -> None:
-        """Call `go_on` as soon as this node goes by a ring above `version`: at once if it does already."""
         if self.view.version > version:
             go_on()
         elif len(self._waiting) < PARKED_MESSAGES_MAX:
@@ -356,7 +356,7 @@ class CurrentRing(LocalRing):
 
 
 def _suspected(saved: LedgerState, witness: Witness) -> LedgerState:
-    """What a ledger is worth in a store of which the machine's memory does not agree that it is the latest state."""
+    """Return the ledger of a store that is, or may be, an older copy: its votes are then lost, or in doubt."""
     if witness == Witness.DISAGREES:
         return forgotten(saved)
     return replace(saved, doubted=saved.memory != Memory.LOST)

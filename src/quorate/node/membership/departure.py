@@ -1,13 +1,12 @@
-"""Departure: what becomes of a node that the ring does not contain any more.
+"""Shuts down a node that is no longer in the ring, after it has handed over its data.
 
-It may hold hints for others, or the second copy of what was written while a replica was away, and clients may not know
-yet that it is gone. So it stays for a while: it hands its hints to the replicas of their keys, and gives these what
-they lack of its records (`sweep`), forwards what clients ask, takes no writes of its own, and ends when nothing is left
-to do. Hints it keeps for as long as nobody takes them. If it took part in the plan by which it left, its records are
-with its successors anyway, so if one of these stays away it ends after `STALLED_MS` without progress. If it was removed
-without its doing, and finds out when it comes back, or left with its whole region, it may hold what nobody else has,
-and waits until all of it is taken. Its peers let it connect until it ends
-(`base.members.Departed.owes_since_ms`). It does not wait for what it withholds
+The node may hold hints, or records that the new replicas lack, and clients may not know yet that it has left. So it
+keeps running for a while: it delivers its hints and records, forwards clients' requests, and accepts no writes of its
+own.
+
+It never gives up on its hints. If it took part in the plan that removed it, its records have already been copied, so it
+stops after `STALLED_MS` without progress. If it was removed while unreachable, or left with its whole region, it may
+hold the only copy, and waits until all is delivered. It does not wait for records that it withholds
 (`node.transactions.withheld`).
 """
 
@@ -31,11 +30,11 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_MS: Final = 500.0
 STALLED_MS: Final = 15_000.0
 LINGER_MIN_MS: Final = 2.0 * RING_POLL_INTERVAL_MS
-"""Long enough for every client to have asked for the ring."""
+"""The minimum time to keep running, so that every client has fetched the new ring."""
 
 
 class Departure:
-    """Watches for this node's own removal, and ends it in good order."""
+    """Watches for this node's removal from the ring, and calls `on_departed` when it has nothing left to do."""
 
     def __init__(
         self,
@@ -54,18 +53,18 @@ class Departure:
         self._rings = rings
         self._storage = storage
         self.left: Callable[[], int] = lambda: 0
-        """How many partitions there are of which something is here still. Set by `Node`."""
+        """Returns the number of partitions of which this node still holds records. `Node` sets it."""
         self._handed_over = 0
         self._progressed_ms = 0.0
         self._on_departed = on_departed
         self._since_ms = 0.0
         self._leaving = self._waiting = False
         self._took_part = False
-        """In the plan that removes this node: what it holds was copied."""
+        """True if this node took part in the plan that removes it, so that its records have been copied."""
         self.ended = False
 
     def on_ring(self) -> None:
-        """This node goes by a newer ring."""
+        """Begin the departure if the new ring no longer contains this node."""
         plan, me = self._view.ring.transition, self._ports.number
         if self._view.is_member:
             self._took_part = plan is not None and (me in plan.joining or self._is_succeeded(plan))
@@ -84,21 +83,21 @@ class Departure:
         self._look()
 
     def _is_succeeded(self, plan: Transition) -> bool:
-        """Do others have by now what this node has acknowledged? Not if its whole region leaves: the others get what is
-        written there a little later."""
+        """True if the plan has copied all that this node acknowledged. Not if its whole region leaves: other regions
+        lag behind."""
         me = self._ports.number
         moved = plan.stage == Stage.READ_NEW and me in plan.leaving and me not in plan.stopped
         return moved and any(member.region == self._view.region for member in plan.after.members)
 
     def _again(self) -> None:
-        """This node's store may have been set back: perhaps it knows by now how the cluster stands."""
+        """Check again whether this node, whose store may be an older copy, has confirmed the ring by now."""
         self._waiting = False
         self.on_ring()
 
     def _look(self) -> None:
         for number in self._view.other_numbers:
             if self._peers.connected(number):
-                self._rings.ask(number)  # Members tell only each other when a plan is over.
+                self._rings.ask(number)  # Former members are sent no announcements.
         now_ms = self._ports.clock.monotonic_ms()
         handed_over = self._ports.counters.get("strays_handed_over", 0)
         if handed_over != self._handed_over or self._storage.hints.by_replica:

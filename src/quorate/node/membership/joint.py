@@ -1,35 +1,21 @@
-"""Joint placement: who is read, who is written and whose acknowledgements count while a ring is between two others.
+"""Computes who is read and who is written for each partition, including during a plan and across regions.
 
-A plan gives partitions other owners, or buckets another number of replicas, or both. A partition whose set of replicas
-is the same before and after it has one side, and is served as in a steady ring. Any other has two (`transition.py`):
+If a plan changes a partition's replicas, the partition has two sides (`dynamo.ring.transition`):
 
-- *reads* go to the replicas of one side: before in READ_OLD, after in READ_NEW. R of them make a read.
-- *writes* go to the `write_replicas`, the replicas of both sides, and W of *each* side make a write, of each its own W
-  if the plan changes that. A member of both sides counts for both. So with N = 3, W = 2 and one new replica, the two
-  that stay are enough, or one of them, the one that goes and the one that comes.
-- *fallbacks*: a fallback that takes a hint for a home counts for the sides of that home, except for a strict write, of
-  which only homes count (as in a steady ring; `quorum/put_tally.py` does the counting). The joiner is thereby a home
-  like any other: if it dies, what it should have got goes to a fallback as a hint.
+- Reads go to one side: the old one in READ_OLD, the new one in READ_NEW. Only that side coordinates, because a replica
+  that has not bootstrapped would overwrite values that it has not seen.
+- Writes go to both sides, and need W acknowledgements from each. A member of both sides counts for both.
+- A fallback counts for the sides of the replica that it replaces, unless the write is strict.
 
-Availability. In a sloppy bucket a plan takes nothing away: every dead home, the joiner too, has a fallback for both its
-sides. In a strict one with W < N, writes survive the death of the joiner in each partition where it is the only
-newcomer, which is nearly all of them. What they do not survive there is the joiner *and* one of the two that stay,
-although before the plan that one failure was no matter. To let the side before decide alone instead would lose data:
-the write may be on {2, 3} of before = {1, 2, 3}, and after = {4, 1, 2} may then be read at {4, 1} by someone to whom
-READ_NEW has come, unless 4 is filled once more *after* the last such write, which takes a stage of its own that forbids
-them. The way out is another: as long as READ_OLD lasts, which is as long as data moves, the plan can be aborted, which
-takes a majority and no transfer, and the partition has one side again.
+So a plan costs a sloppy bucket no availability. A strict write with N=3 and W=2 survives the failure of the joining
+node, but not of that node and one that stays. Letting the old side decide alone would lose data: a write on {2, 3} of
+the old side {1, 2, 3} would be missed by a read at {4, 1} of the new side {4, 1, 2}. The remedy is to abort the plan,
+which is possible throughout READ_OLD.
 
-Until its newcomers have connected (CONNECT), a plan has one side, the one before, and newcomers are not even fallbacks.
+In the stage CONNECT, only the old side exists, and joining nodes are not even fallbacks.
 
-Who may coordinate: the replicas of the side that is read (`coordinates`). A newcomer that is not filled would write
-over a value without having seen it. Who keeps records: all homes (`stores`).
-
-Non-voting copies of conflicts=none buckets (`copies`) store records and nothing else: they are in no side, so they are
-never read and never counted. A plan fills them like replicas.
-
-Invariants: `replicas` is never empty, has no member twice, and no two on one host if hosts are enough; fallbacks and
-homes are disjoint and together are all members, but for newcomers that are awaited.
+Non-voting copies of `conflicts=none` buckets belong to no side. They store records and bootstrap like replicas, but are
+never read or counted.
 """
 
 from __future__ import annotations
@@ -54,42 +40,41 @@ from quorate.dynamo.ring.transition import Side, Stage, StagedRing, Transition
 from quorate.node.membership.regions import ListsTogether, RegionalLists, regions_of
 
 Change = tuple[tuple[int, ...], tuple[int, ...]]
-"""The replicas before and after, each ascending: all that the rules of `advance.py` need to know of a partition."""
+"""A partition's replicas before and after a plan."""
 
 Lists = PreferenceLists | ListsTogether
 
 
 class JointPlacement(msgspec.Struct, frozen=True, gc=False):
-    """Who serves one partition, for one scheme, at one version of the ring. Members are named by their numbers."""
+    """The members that serve one partition, for one scheme and ring version, as seen from one region."""
 
     replicas: tuple[int, ...]
-    """Those that are read, in the order of preference: R of them make a read."""
+    """The replicas that are read, in order of preference."""
     sides: tuple[tuple[int, ...], ...]
-    """(before, after), or one: W of each make a write."""
+    """The replicas before and after the plan, or a single side if they are the same. A write needs W of each."""
     write_replicas: tuple[int, ...]
-    """Those that are written: `replicas`, and then those of the other side."""
+    """The replicas that are written: `replicas`, followed by those of the other side."""
     fallbacks: tuple[int, ...]
-    """Everybody else in the region, in their order as fallbacks: those that stay, those that come, those that go."""
+    """All other members of the region, in their order as fallbacks. Joining and leaving members come last."""
     far: tuple[tuple[int, ...], ...] = ()
-    """The homes in each other region that keeps the partition. They get what is written here a little later."""
+    """The replicas in each other region that stores the partition. They receive writes asynchronously."""
     all_replicas: tuple[int, ...] = ()
-    """All homes, of all regions, in an order that is the same everywhere."""
+    """The members of all regions that store the partition, in the same order on every node."""
     given_up: tuple[tuple[int, ...], ...] = ()
-    """The replicas before in each region that gives the partition up, if this region serves its clients after the plan:
-    what they have acknowledged has to be here by then. Also the non-voting copies in each region, if a majority of the
-    replicas before is lost."""
+    """Additional bootstrap sources, if this region becomes the bucket's first: the old replicas in each region that
+    gives up the partition, and the non-voting copies if a majority of the old replicas is lost."""
     copies: tuple[int, ...] = ()
-    """The members of this region that keep a non-voting copy, on either side. They are in `far` and `all_replicas`
-    too."""
+    """The members of this region that keep a non-voting copy, on either side. They are also in `far` and
+    `all_replicas`."""
     copy_change: Change | None = None
-    """During a plan: (the members that this region's non-voting copies are filled from, the copies after the plan)."""
+    """During a plan, the bootstrap sources of this region's non-voting copies, and the copies after the plan."""
     first_sides: tuple[tuple[int, ...], ...] = ()
-    """If several regions keep the partition: the replicas in the first one, for each side. The side that is read comes
-    first. They are the same in all regions."""
+    """The replicas in the bucket's first region, for each side, starting with the side that is read. Empty unless
+    several regions store the partition."""
 
     @property
     def bootstrap(self) -> Change:
-        """(the members that a plan fills this region from, the members that hold the partition after it)"""
+        """The members that this region bootstraps from, and those that hold the partition after the plan."""
         return self.copy_change or (self.sides[0], self.sides[-1])
 
     @property
@@ -97,13 +82,12 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
         return len(self.sides) > 1
 
     def stores(self, number: int) -> bool:
-        """Does this member keep the partition's records? If not, it hands over what it has and forgets it."""
+        """True if the member stores the partition's records, as a replica or as a non-voting copy."""
         return number in self.write_replicas or number in self.copies
 
 
 class JointPlacements:
-    """The placements of one version of the ring, each made when it is first asked for; as its `region` sees them, if
-    there are several."""
+    """The placements of one ring version as seen from `region`. Each is computed on first use."""
 
     def __init__(self, ring: Ring, region: str | None = None) -> None:
         transition = ring.transition if isinstance(ring, StagedRing) else None
@@ -113,9 +97,9 @@ class JointPlacements:
         self._pairs: dict[Scheme, dict[Change, int]] = {}
         self.reads_before = transition is None or transition.reads_before
         self.connecting = transition is not None and transition.stage == Stage.CONNECT
-        """Are newcomers awaited, so that everything is as before?"""
+        """True while the plan waits for joining nodes to connect. Until then, placement is as before the plan."""
         self.moves = transition is not None and transition.before != transition.after
-        """Are there two rings, and not only buckets with other properties?"""
+        """True if the plan changes members or owners, and not only bucket properties."""
         self._last_resort: tuple[int, ...] = ()
         self._regions = regions_of(ring)
         self._region = self._regions[0] if region is None else region
@@ -128,14 +112,15 @@ class JointPlacements:
                 self._last_resort = (*transition.joining, *transition.leaving)
 
     def _lists(self, side: Side) -> RegionalLists:
-        """The preference lists of one side: by its own members only, or a joiner might fill up a list that is short."""
+        """Return the preference lists of one side. They exclude the other side's members, which might fill up a short
+        list."""
         ring = self.ring
         return RegionalLists(
             Ring(ring.cluster_id, ring.version, side.members, side.owners, side.further), self._regions
         )
 
     def of(self, partition: int, scheme: Scheme) -> JointPlacement:
-        """The placement of `partition` (0…Q−1) for buckets of this scheme."""
+        """Return the placement of `partition` for buckets with this scheme."""
         made = self._made.get(scheme)
         if made is None:
             made = self._made[scheme] = [None] * self.ring.partitions
@@ -147,23 +132,23 @@ class JointPlacements:
 
     @cached_property
     def _first_alike(self) -> Sequence[int]:
-        """For each partition, the first one that is known to be placed in the same way."""
+        """For each partition, the lowest partition that is known to have the same placement."""
         if len(self._regions) > 1:
             return range(self.ring.partitions)
         before, after = (side.of(self._regions[0]).first_alike for side in (self._before, self._after))
         return first_equal(zip(before, after, strict=True))
 
     def _served(self, scheme: Scheme, region: str) -> tuple[Lists, Lists]:
-        """The lists by which the clients of a region are served, on the side before and on the side after."""
+        """Return the preference lists that serve the clients of `region`, before and after the plan."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         return self._before.serving(region, n_before, before), self._after.serving(region, n_after, after)
 
     def pairs(self, scheme: Scheme) -> dict[Change, int]:
-        """Every pair of replicas before and after → the number of partitions with it; none in a steady ring.
+        """Count the partitions for each pair of (source replicas, new replicas). Empty in a steady ring.
 
-        Those of each region that keeps the buckets after the plan; one that is new is filled from where it was served
-        before. And of each that gives them up, with the first region after the plan. What another region has that
-        leaves as a whole, the others have as well, or its members hand it over.
+        Each region that stores the buckets after the plan contributes its own pairs; a new region's sources are the
+        replicas that served it before. Each region that gives the buckets up is paired with the first region after the
+        plan.
         """
         found = self._pairs.get(scheme)
         if found is None:
@@ -180,39 +165,44 @@ class JointPlacements:
         return found
 
     def _filled(self, scheme: Scheme) -> list[tuple[Lists, Lists]]:
-        """The lists behind `pairs`."""
+        """Return the preference lists of the sources and of the new replicas, for each bootstrap that the plan
+        needs."""
         kept = self._kept_after(scheme)
         found = [self._copy_lists(scheme, one) or self._served(scheme, one) for one in kept]
         found += [(self._before.of(one), self._after.of(kept[0])) for one in self._giving_up(scheme)]
         return found + [lists for one in self._copying(scheme)[1] if (lists := self._copy_lists(scheme, one))]
 
     def _copying(self, scheme: Scheme) -> tuple[list[str], list[str]]:
-        """The regions with non-voting copies, before and after."""
+        """Return the regions that keep non-voting copies, before and after the plan."""
         if not is_copied(scheme):
             return [], []
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         return self._before.copying(n_before, before), self._after.copying(n_after, after)
 
     def _copy_lists(self, scheme: Scheme, region: str) -> tuple[Lists, Lists] | None:
-        """The lists of a region's non-voting copies (before, after); None if it has none after the plan. A region that
-        had none before is filled from the deciding region."""
+        """Return the lists of a region's non-voting copies before and after the plan, or None if it has none
+        afterwards.
+
+        A region that had no copies before bootstraps from the region that decides the buckets.
+        """
         before, after = self._copying(scheme)
         if region not in after:
             return None
         return self._before.of(region) if region in before else self._served(scheme, region)[0], self._after.of(region)
 
     def _kept_after(self, scheme: Scheme) -> list[str]:
-        """The regions that keep these buckets after the plan; one for all of those that decide together."""
+        """Return the regions that store these buckets after the plan. Regions that decide together count as one."""
         kept = regions_kept(scheme)[1]
         regions = self._after.keeping(counts_of(scheme)[1], kept)
         return regions[:1] if kept & TOGETHER else regions
 
     def _giving_up(self, scheme: Scheme) -> list[str]:
-        """The regions that the first region after the plan is filled from, besides its own."""
+        """Return the other regions from which the first region after the plan must bootstrap."""
         return [*self._dropping(scheme), *self._giving_up_turns(scheme)]
 
     def _dropping(self, scheme: Scheme) -> list[str]:
-        """The regions that keep these buckets before the plan, and stay without them: only those that fill no other."""
+        """Return the regions that stay in the cluster but stop storing these buckets, unless another region bootstraps
+        from them."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or (before | after) & TOGETHER:
             return []
@@ -221,21 +211,23 @@ class JointPlacements:
         return [region for region in kept_before if region not in bootstrap and self._after.has(region)]
 
     def _giving_up_turns(self, scheme: Scheme) -> list[str]:
-        """The first region before the plan, if only `Transition.fills_next_first` makes it a source."""
+        """Return the previous first region, if it is a bootstrap source only because of
+        `Transition.fills_next_first`."""
         if self.transition is None or self.transition.fills_next_first is not True or not self.changes_first(scheme):
             return []
         first = self._before.keeping(counts_of(scheme)[0], regions_kept(scheme)[0])[0]
         return [] if first in self._dropping(scheme) else [first]
 
     def moves_only_turns(self, scheme: Scheme, pair: Change) -> bool:
-        """True if `pair` leads from the first region to the next first, whose replicas hold the partition already."""
+        """True if `pair` only hands the role of first region to replicas that already store the partition."""
         regions = self._giving_up_turns(scheme)
         if not regions:
             return False
         return [self.ring.member(side[0]).region for side in pair] == [regions[0], self._kept_after(scheme)[0]]
 
     def changes_first(self, scheme: Scheme) -> bool:
-        """True if a region that keeps these buckets becomes their first, and the present first one has not stopped."""
+        """True if the plan makes another region that stores these buckets their first, and the current first is not
+        lost."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if self.transition is None or (before | after) & TOGETHER:
             return False
@@ -245,13 +237,13 @@ class JointPlacements:
         return self._after.keeping(n_after, after)[0] in others and not has_stopped
 
     def changes(self, scheme: Scheme) -> dict[Change, int]:
-        """Those pairs that differ."""
+        """Return those of the `pairs` in which the replicas differ."""
         if not self.moves and changes_nothing(scheme):
             return {}
         return {pair: count for pair, count in self.pairs(scheme).items() if pair[0] != pair[1]}
 
     def copies(self, scheme: Scheme) -> tuple[Counter[int], Counter[int]]:
-        """How many partitions each member replicates (before, after)."""
+        """Count the partitions that each member stores, before and after the plan."""
         held: tuple[Counter[int], Counter[int]] = (Counter(), Counter())
         sides = zip(held, (self._before, self._after), counts_of(scheme), regions_kept(scheme), strict=True)
         for counter, lists, n, kept in sides:
@@ -330,13 +322,13 @@ class JointPlacements:
         return tuple(number for number in all_replicas if number not in write_replicas and self._is_near(number))
 
     def _is_near(self, number: int) -> bool:
-        """Is this member in the region of these placements?"""
+        """True if the member is in the region from which these placements are seen."""
         return len(self._regions) == 1 or self.ring.member(number).region == self._region
 
     def _elsewhere(
         self, partition: int, scheme: Scheme, write_replicas: tuple[int, ...]
     ) -> tuple[tuple[tuple[int, ...], ...], tuple[int, ...]]:
-        """(the homes in each other region, all that there are)"""
+        """Return the values of `JointPlacement.far` and `JointPlacement.all_replicas`."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or before & after & TOGETHER:
             return (), write_replicas

@@ -1,7 +1,7 @@
-"""Raising the cluster's feature level (`base.feature_level`): a ring decision, once every member supports it.
+"""Raises the cluster's feature level (`base.feature_level`) by a ring decision, once every member supports it.
 
-Each member is asked just before the decision, because gossip may still show a program that the member no longer runs.
-The decision applies only to the members that were asked.
+Each member is asked just before the decision, because gossip may show a release that the member no longer runs. The
+decision fails if the membership has changed since then.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ ASK_TIMEOUT_MS: Final = 1_000
 
 Reply = Callable[[Admin | Failure], None]
 Supported = dict[str, int | None]
-"""Member's name → the highest level that its program supports; None if it did not answer."""
+"""The highest feature level that each member supports, by name. None if the member did not answer."""
 
 
 class LevelChanges:
-    """The feature level of this cluster, shown and raised from this node."""
+    """Carries out an operator's commands to show and raise the feature level."""
 
     def __init__(
         self, ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
@@ -48,11 +48,11 @@ class LevelChanges:
         self._decisions = decisions
 
     def show(self, reply: Reply) -> None:
-        """See `node.store.Store.feature_level`."""
+        """Reply with the cluster's feature level, and the highest level that each member supports."""
         run(self._supported(self._view.ring.members), lambda supported: reply(self._document(supported)))
 
     def raise_level(self, reply: Reply) -> None:
-        """See `node.store.Store.raise_feature_level`."""
+        """Raise the feature level to the highest that all members support."""
         run(self._raised(), reply)
 
     async def _raised(self) -> Admin | Failure:
@@ -94,6 +94,6 @@ class LevelChanges:
 
 
 def level_supported(report: dict[str, Any]) -> int:
-    """The highest level of the node that sent this status report."""
+    """Return the highest feature level of the node that sent this status report."""
     level = report.get("feature_level_max")
     return max(level, FEATURE_LEVEL_MIN) if isinstance(level, int) else FEATURE_LEVEL_MIN

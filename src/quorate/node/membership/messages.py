@@ -21,9 +21,12 @@ from quorate.node.membership.paxos.protocol import RingValue
 
 
 class StandingReply(PeerMessage, frozen=True, tag=43):
-    """Ranks (forced, version): the newest ring that the sender has adopted durably, and the ring that began the plan
-    for which it holds all that it is to own ((0, 0): none). With the id 0 it answers no question, but reports to the
-    member that takes a plan on."""
+    """The sender's progress in the current plan.
+
+    `confirmed` is the rank of the newest ring that it has stored. `filled` is the rank of the ring that began the
+    latest plan for which it has bootstrapped, or (0, 0). With an `id` of 0, this is an unrequested report to the member
+    that drives the plan.
+    """
 
     id: Count
     confirmed: tuple[Count, Count]
@@ -31,7 +34,7 @@ class StandingReply(PeerMessage, frozen=True, tag=43):
 
 
 class StandingAsk(PeerMessage, frozen=True, tag=42):
-    """Where do you stand in the change of the ring that is under way?"""
+    """Asks a member for its progress in the current plan."""
 
     id: Count
 
@@ -44,7 +47,7 @@ class ReachableReply(PeerMessage, frozen=True, tag=51):
 
 
 class ReachableAsk(PeerMessage, frozen=True, tag=50):
-    """Which of these `members` answer the receiver right now?"""
+    """Asks the receiver to probe `members`, and to report those that answer."""
 
     id: Count
     remaining_ms: WaitMs
@@ -54,9 +57,9 @@ class ReachableAsk(PeerMessage, frozen=True, tag=50):
 
 
 class Candidacy(PeerMessage, frozen=True, tag=44):
-    """A node that is no member yet says what it would be as one; its number is 0.
+    """Describes a node that wants to join.
 
-    A member answers with a `CandidacyReply`, another candidate with its own `Candidacy`.
+    A member answers with a `CandidacyReply`. Another candidate answers with its own `Candidacy`.
     """
 
     id: Reason
@@ -70,25 +73,28 @@ class Candidacy(PeerMessage, frozen=True, tag=44):
     software: Reason
     engine: Reason
     peers: Annotated[list[Reason], Meta(max_length=MEMBERS_MAX)] = []
-    """For other candidates: the peer addresses of all that found a cluster together, sorted."""
+    """The sorted peer addresses of all nodes that found a cluster together. Sent only to other candidates."""
     key: Text = ""
-    """For members: proves that the sender has this id (`adapters.transport.candidate_proof`). In the candidate itself
-    its private key, and in a member, once that is proven, the public one."""
+    """Proves to a member that the sender owns `id` (`adapters.transport.candidate_proof`).
+
+    The candidate holds its private key here. The transport replaces it with a proof when sending, and with the verified
+    public key when receiving.
+    """
     region: Reason = ""
 
 
 class CandidacyReply(PeerMessage, frozen=True, tag=45):
-    """`ring` is the newest that the sender knows: the candidate is a member when its id stands there. Only then, and
-    only if it has proved that the id is its own, does the ring have the cluster's secrets.
+    """A member's answer to a candidate.
 
-    `refused`: why it never can be; empty: it is noted, and waits for an operator. `grace_s` is what a member has to
-    know of its cluster beside the ring.
+    `ring` is the member's newest ring, and the candidate has joined once that contains its id. The ring includes the
+    secrets only then, and only if the candidate has proved its id. `refused` says why the candidate can never join; if
+    it is empty, the candidate waits for an operator. `grace_s` is the cluster's grace period for tombstones.
     """
 
     ring: RingValue
     refused: Reason
     grace_s: Count
     returns_as: Text = ""
-    """The id of the member whose disk was lost, and that the candidate is from now on."""
+    """The id that the candidate takes over, if it replaces a member whose disk was lost."""
     waits_for: Reason = ""
-    """Why it cannot be that member yet."""
+    """The reason why the candidate cannot replace that member yet."""

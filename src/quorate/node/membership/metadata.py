@@ -1,18 +1,10 @@
-"""Cluster metadata: ring, buckets' properties and users, as the one value that consensus decides and gossip spreads.
+"""Cluster metadata: the ring, bucket properties, users and indexes, as one value that the members decide by Paxos.
 
-They change seldom and are looked up together for every request, so they have one version: that of the ring. Two
-changes made at once through two nodes are one after the other, whatever they are about, and a request that carries a
-ring version thereby says which properties it goes by.
+All of it shares the ring's version. So concurrent changes are applied one after the other, and the ring version in a
+request also identifies the bucket properties that it used. A plan can rely on every bucket's n, r and w staying fixed.
 
-Where a plan changes n, r or w of buckets, each of its sides has its own: `former` is the table of the side before. All
-other properties change with one version, on both sides.
-
-`to_value` and `of_value` lead to and from what Paxos sees (`node.membership.paxos.protocol.RingValue`). Who may vote on
-the next version: the members of the side that is read, those that have stopped for good left out. A newcomer that is
-not filled has no vote, so that its death cannot hold up the plan that it is in.
-
-Rejected: the properties as a chain of their own (a plan relies on the n, r and w of all buckets, which would have to be
-frozen across two chains); properties merged by version and author, as they were before (of two changes one was lost).
+`to_value` and `of_value` convert to and from the opaque `RingValue` that Paxos handles. The encoding uses field names,
+so fields must not be renamed.
 """
 
 from __future__ import annotations
@@ -51,55 +43,59 @@ from quorate.node.users.users import USERS_MAX, User, without_passwords
 
 SideT = TypeVar("SideT", Side, StagedRing)
 PAST_MAX: Final = 32
-"""Rings before it that each ring names."""
+"""The number of earlier rings whose digests a ring keeps."""
 BUCKETS_MAX = 10_000
-"""Buckets for which anything was set."""
+"""The most buckets that may have settings of their own."""
 
 
 class Migration(msgspec.Struct, frozen=True):
-    """What a ring keeps of its cluster's time below `FEATURE_LEVEL_MIN` (`compat.rings`)."""
+    """What a migrated cluster remembers from its time below `FEATURE_LEVEL_MIN` (`compat.rings`)."""
 
     untraced: Traces
-    """The buckets that may hold transactions which left no traces."""
+    """The buckets that may hold transactions from before the migration, which left no traces."""
 
 
 class ClusterMetadata(msgspec.Struct, frozen=True):
-    """All that every node must know alike."""
+    """Everything on which all nodes must agree."""
 
     ring: StagedRing
     buckets: BucketTable
     former: BucketTable | None = None
-    """What `buckets` was when the plan under way began, if that changes n, r or w of any."""
+    """The value of `buckets` before the current plan, if the plan changes any bucket's n, r or w."""
     past: Annotated[list[Hash], msgspec.Meta(max_length=PAST_MAX)] = []
-    """The digests of the rings before this one, the latest last. Empty in a first, migrated or detached ring."""
+    """The digests of the preceding rings, oldest first. Empty in a cluster's first ring, and after a migration or
+    detach."""
     secrets: Annotated[list[ClusterSecret], msgspec.Meta(max_length=ACCEPTED_MAX)] = []
-    """What members accept from each other, the newest last: two during a rotation."""
+    """The secrets that members accept, oldest first. There are two during a rotation."""
     users: Annotated[dict[Text, User], msgspec.Meta(max_length=USERS_MAX)] = {}
-    """By name (see `node.users.users`)."""
+    """The users, by name."""
     raised_level: Small | msgspec.UnsetType = msgspec.UNSET
-    """Absent only in stored rings of `FIRST_LEVEL`."""
+    """The feature level. It is absent only in stored rings of `FIRST_LEVEL`."""
     from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
-    """Set by the upgrade from data format 1, and not encoded otherwise."""
+    """True if the cluster was upgraded from data format 1. Not encoded otherwise."""
     used_bucket_epochs: BucketEpochs | msgspec.UnsetType = msgspec.field(
         default=msgspec.UNSET, name="used_bucket_generations"
     )
-    """Not encoded until a bucket is deleted or replaced."""
+    """Stores `bucket_epochs`. Not encoded until a bucket is deleted or replaced."""
     used_indexes: IndexTable | msgspec.UnsetType = msgspec.UNSET
-    """Not encoded until an index is created."""
+    """Stores `indexes`. Not encoded until an index is created."""
     used_switching: Annotated[dict[BucketOrAll, Count], msgspec.Meta(max_length=BUCKETS_MAX)] | msgspec.UnsetType = (
         msgspec.UNSET
     )
-    """Not encoded while it is empty."""
+    """Stores `switching`. Not encoded while that is empty."""
     last_conversion: Count | msgspec.UnsetType = msgspec.UNSET
-    """The ring version at which the latest completed change of `conflicts` began its plan. Every member has used that
+    """The ring version that began the latest completed change of a bucket's `conflicts`. Every member has used that
     ring."""
     migration: Migration | msgspec.UnsetType = msgspec.UNSET
-    """Only in a cluster that was migrated. Quorate 0.10 ignores it, and a ring that it proposes lacks it."""
+    """Present only in a migrated cluster. Quorate 0.10 ignores the field, and drops it from the rings that it
+    proposes."""
 
     @property
     def switching(self) -> dict[bytes, int]:
-        """Empty buckets (or `DEFAULTS`) that are about to change `conflicts` without a plan → the ring version since
-        which their writes follow the rules of a conversion (`node.buckets.conversion_rules`)."""
+        """The empty buckets (or `DEFAULTS`) that are changing `conflicts` without a plan.
+
+        Each maps to the ring version since which its writes follow `node.buckets.conversion_rules`.
+        """
         return {} if self.used_switching is msgspec.UNSET else self.used_switching
 
     @property
@@ -124,11 +120,11 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         return replace(self, raised_level=level)
 
     def public(self) -> ClusterMetadata:
-        """These without what only members may know."""
+        """Return a copy without secrets and password hashes, for nodes that are not members."""
         return replace(self, secrets=[], users=without_passwords(self.users))
 
     def quorums(self) -> dict[bytes, Quorum]:
-        """n, r and w of every bucket for which anything was set, and of all others (`DEFAULTS`), which come first."""
+        """Return the quorum of `DEFAULTS`, followed by that of each bucket with settings of its own."""
         after, regions = self.buckets.all_properties(), regions_of(self.ring)
         transition = self.ring.transition
         sizes = sizes_of(self.ring if transition is None else transition.after)
@@ -148,7 +144,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         return found
 
     def read_table(self) -> BucketTable:
-        """What holds for readers, and stays if the plan under way ends with the side that is read."""
+        """Return the bucket table as it applies to the side that is read. An abort of the plan would restore this
+        table."""
         transition = self.ring.transition
         if self.former is None or transition is None or not transition.reads_before:
             return self.buckets
@@ -156,7 +153,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
 
 
 def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapping[str, int]) -> Quorum:
-    """`sizes`: of the regions on this side. Where several decide together, a majority of all their replicas does."""
+    """Return a bucket's quorum on a side whose regions have these `sizes`. Regions that decide together need one
+    majority."""
     bits, n, r, w = bits_of(properties, regions), properties.n, properties.r, properties.w
     copied = False
     if properties.serialised:
@@ -168,10 +166,7 @@ def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapp
 
 
 def read_ring(ring: Ring) -> Ring:
-    """The ring as readers see it: the members and owners of the side that is read, and nobody who only joins it.
-
-    The preference lists of this ring are those by which requests are coordinated.
-    """
+    """Return the ring reduced to the side that is read. Its preference lists determine the coordinators."""
     transition = ring.transition if isinstance(ring, StagedRing) else None
     if transition is None:
         return ring
@@ -180,19 +175,22 @@ def read_ring(ring: Ring) -> Ring:
 
 
 def quorums(metadata: ClusterMetadata) -> list[Quorum]:
-    """Every combination of n, r and w that buckets have, the defaults' first."""
+    """Return every combination of n, r and w that a bucket has, starting with the default."""
     return list(dict.fromkeys(metadata.quorums().values()))
 
 
 def voters(ring: StagedRing) -> tuple[int, ...]:
-    """Who decides on what follows `ring` (see the module's text)."""
+    """Return the members that vote on the ring after `ring`: those on the side that is read, unless declared lost.
+
+    A joining node has no vote before it is read, so its failure cannot block its own plan.
+    """
     members = read_ring(ring).members
     living = sorted(member.number for member in members if member.number not in ring.stopped)
     return tuple(living or sorted(member.number for member in members))
 
 
 def to_value(metadata: ClusterMetadata, forced: int) -> RingValue:
-    """`metadata` for consensus. Raises `CallerError` if it is too large."""
+    """Encode `metadata` for Paxos. Raises `CallerError` if it is too large."""
     if len(metadata.buckets.buckets) > BUCKETS_MAX:
         raise CallerError(f"{BUCKETS_MAX} buckets have properties of their own, and there may be no more")
     if len(metadata.switching) > BUCKETS_MAX:
@@ -205,34 +203,35 @@ def to_value(metadata: ClusterMetadata, forced: int) -> RingValue:
 
 
 def following(base: RingValue, metadata: ClusterMetadata, forced: int) -> RingValue:
-    """`metadata` as what comes after the ring `base`."""
+    """Encode `metadata` as the successor of `base`, adding that ring to its `past`."""
     past = [*of_value(base).past, base.id.digest][-PAST_MAX:]
     return to_value(replace(metadata, past=past), forced)
 
 
 def leaves_out(past: Sequence[int], ring: RingValue, older: RingValue) -> bool:
-    """Does `ring`, with this `past`, come from a history in which there is no `older`?
+    """True if `ring`, which has this `past`, does not descend from `older`.
 
-    Unknown, and so False, if `older` has no past itself: a migration may have changed its digest.
+    Returns False if that cannot be known: `older` is too old, or has no past itself (a migration may have changed its
+    digest).
     """
     near = ring.forced == older.forced and 0 < ring.version - older.version <= len(past)
     return near and older.id.digest not in past and bool(of_value(older).past)
 
 
 class Fate(Enum):
-    """What became of a ring that was proposed, as far as a newer one tells."""
+    """The outcome of a proposal, as far as the newest ring shows it."""
 
     OPEN = auto()
-    """It may still be decided."""
+    """The proposal may still be decided."""
     DECIDED = auto()
-    """By whichever proposer, and whatever was decided since."""
+    """The proposal was decided, possibly through another proposer."""
     PASSED_OVER = auto()
-    """Another ring has taken its place."""
+    """Another ring was decided in its place."""
     UNKNOWN = auto()
 
 
 def fate_of(proposed: RingValue | None, newest: RingValue, metadata: ClusterMetadata) -> Fate:
-    """What `newest`, which holds `metadata`, tells of a ring that was `proposed`."""
+    """Return the outcome of `proposed`, given the `newest` ring and its `metadata`."""
     if proposed is None or newest.position < proposed.position:
         return Fate.OPEN
     if newest == proposed or proposed.id.digest in metadata.past:
@@ -242,7 +241,8 @@ def fate_of(proposed: RingValue | None, newest: RingValue, metadata: ClusterMeta
 
 
 def of_value(value: RingValue) -> ClusterMetadata:
-    """What was decided. Raises `PeerError` if `value` holds no metadata, or says another thing than they do."""
+    """Decode and validate a ring. Raises `PeerError` if it is malformed or inconsistent, or has an unsupported
+    level."""
     try:
         metadata = _decode(value.body)
     except (ValueError, RecursionError) as error:
@@ -273,7 +273,8 @@ def of_value(value: RingValue) -> ClusterMetadata:
 
 
 def _check_regions(side: Side) -> None:
-    """Raise `PeerError` unless each region has owners of its own for all partitions."""
+    """Raise `PeerError` unless every partition has an owner in each region, and that owner is a member of the
+    region."""
     members = {region: {one.number: True for one in found} for region, found in members_by_region(side.members).items()}
     owners = owners_by_region(side)
     if members.keys() != owners.keys() or len(owners) != 1 + len(side.further):
@@ -284,14 +285,14 @@ def _check_regions(side: Side) -> None:
 
 
 def without_secrets(value: RingValue) -> RingValue:
-    """`value` for those who are no members."""
+    """Return `value` without secrets and password hashes, for nodes that are not members."""
     metadata = of_value(value)
     public = metadata.public()
     return value if public == metadata else to_value(public, value.forced)
 
 
 def without_newer_secrets(value: RingValue) -> RingValue:
-    """`value` for a node that has left: during a rotation it goes on with the secrets that it has."""
+    """Return `value` for a node that has left the cluster. Such a node must not learn the new secret of a rotation."""
     metadata = of_value(value)
     if len(metadata.secrets) < 2:
         return value
@@ -299,7 +300,7 @@ def without_newer_secrets(value: RingValue) -> RingValue:
 
 
 def _check_tables(metadata: ClusterMetadata) -> None:
-    """Raise `PeerError` if a bucket cannot be as it is said to be."""
+    """Raise `PeerError` if any bucket has invalid properties."""
     try:
         for table in (metadata.buckets, metadata.former):
             for properties in table.all_properties().values() if table is not None else ():
@@ -309,10 +310,10 @@ def _check_tables(metadata: ClusterMetadata) -> None:
 
 
 def of_another_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, str]) -> RingValue:
-    """`value` as the ring of the cluster `cluster_id`, with some members (by name) at other peer addresses (host:port),
-    and with other secrets.
+    """Turn `value` into the ring of a separate cluster, with the id `cluster_id` and derived secrets.
 
-    All copies of a cluster's stores get the same ring by this. Raises `CallerError`, `PeerError`.
+    `peers` gives new peer addresses by member name. The result is deterministic, so all copied stores get the same
+    ring. Raises `CallerError` or `PeerError`.
     """
     metadata = of_value(value)
     unknown = sorted(set(peers) - {member.name for member in metadata.ring.members})

@@ -1,7 +1,7 @@
-"""Which members answer right now, to this node or to any node that it can reach.
+"""Finds out whether certain members are running, by asking every reachable member to probe them.
 
-An operator who declares that a member is lost may have typed the wrong name, or may sit on the wrong side of a network
-partition. One node's opinion settles neither, so every member in reach is asked to try.
+An operator who declares a member lost may have mistyped its name, or may be on the wrong side of a network partition.
+One node's opinion cannot rule out the latter.
 """
 
 from __future__ import annotations
@@ -19,17 +19,18 @@ from quorate.node.membership.messages import ReachableAsk, ReachableReply
 from quorate.node.membership.view import NodeView
 
 PROBE_TIMEOUT_MS: Final = 700
-"""A member that takes longer to answer is not running well enough to hand anything over."""
+"""A member that takes longer to answer a probe counts as unreachable."""
 TIMEOUT_MS: Final = 1_200
 
 Present = dict[int, list[int]]
-"""Member that answers → who has heard it."""
+"""For each member that answered a probe, the members that it answered."""
 
 
 def find_reachable(
     ports: Ports, view: NodeView, peers: Peers, members: Collection[int], done: Callable[[Present, int], None]
 ) -> None:
-    """Find out which of `members` answer this node, or any other member: `done(present, how many have tried)`."""
+    """Probe `members` from this node and from all others. Calls `done` with the result and the number of nodes that
+    tried."""
     present: Present = {}
     tried = 0
     left = 2
@@ -53,7 +54,7 @@ def find_reachable(
 
 
 def on_reachable_ask(ports: Ports, peers: Peers, member: int, message: ReachableAsk) -> None:
-    """Handler of ReachableAsk."""
+    """Probe the members that `message` lists, and reply with those that answered."""
     if len(message.members) > MEMBERS_MAX:
         raise PeerError(f"a peer asked for {len(message.members)} members at once")
     _probe(

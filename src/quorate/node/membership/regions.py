@@ -1,22 +1,15 @@
-"""Regions: data centres far from each other, in one cluster.
+"""Regions: distant data centres within one cluster.
 
-Each region is a ring of its own: every partition has an owner there, and the replicas are found by walking the members
-of that region alone. So a node that joins or leaves moves data in its own region only, and the balance of each is exact
-(`claim.py`).
+Each region is a ring of its own, with its own owner for every partition. So a node that joins or leaves moves data only
+within its region. A cluster whose members name no region has exactly one.
 
-A region keeps the copies of a bucket as soon as it has n nodes. The clients of a smaller one are served by the first
-region that keeps them. A bucket may name its regions, and is then stored nowhere else.
+A region stores a bucket once it has n nodes. With fewer copies, one failure would stop its writes, so the clients of a
+smaller region use the first region that stores the bucket. A bucket may name its regions, and is then stored only
+there.
 
-A conflicts=none bucket is decided by a majority of the replicas in the regions that it names, or in the first region if
-it names none that exists. Each side of a plan stores its own order of regions, and `deciding_bits` looks at one side
-only. So a plan starts with the quorums of the ring before it and ends with those of the ring after it, which the proof
-in `advance.py` needs. If the bucket names no region, the other regions keep non-voting copies.
-
-Where members name no region there is one, and all of this comes to the ring as it is.
-
-Rejected: one ring for all members, of which each region takes the next n of its own (a node that joins in one region
-takes tokens from the members of the others, so data moves there as well); to let a region with fewer nodes keep fewer
-copies (with the first node that fails it could not acknowledge a write any more, while the others can).
+A `conflicts=none` bucket is decided by a majority of the replicas in the regions that it names. If it names none, the
+first region decides, and the others keep non-voting copies. Each side of a plan has its own order of regions. So a plan
+starts with the quorums of the old ring and ends with those of the new one, as the proof in `plans.advance` requires.
 """
 
 from __future__ import annotations
@@ -41,7 +34,7 @@ RingT = TypeVar("RingT", Ring, Side)
 
 
 def members_by_region(members: Sequence[Member]) -> dict[str, list[Member]]:
-    """The members of each region, in their order."""
+    """Group `members` by region, keeping their order."""
     found: dict[str, list[Member]] = {}
     for member in members:
         found.setdefault(member.region, []).append(member)
@@ -49,13 +42,13 @@ def members_by_region(members: Sequence[Member]) -> dict[str, list[Member]]:
 
 
 def sizes_of(side: Ring | Side) -> dict[str, int]:
-    """How many members each region has, in the side's order of regions."""
+    """Return the number of members in each region, in the side's order of regions."""
     members = members_by_region(side.members)
     return {region: len(members[region]) for region in {**owners_by_region(side), **members} if region in members}
 
 
 def owners_by_region(side: Ring | Side) -> dict[str, list[int]]:
-    """The owners of the partitions in each region, the first region first."""
+    """Return the owners of the partitions in each region, starting with the first region."""
     if not side.further:
         return {side.members[0].region: side.owners}
     first = next(member.region for member in side.members if member.number == side.owners[0])
@@ -63,7 +56,7 @@ def owners_by_region(side: Ring | Side) -> dict[str, list[int]]:
 
 
 def regions_of(ring: Ring) -> list[str]:
-    """The names of all regions, in the order by which their sets are named."""
+    """Return the names of all regions. A region's index here is its bit in a set of regions."""
     transition = ring.transition if isinstance(ring, StagedRing) else None
     if transition is None:
         return list(owners_by_region(ring))
@@ -71,13 +64,13 @@ def regions_of(ring: Ring) -> list[str]:
 
 
 def region_of(ring: Ring, number: int) -> str:
-    """The region of a member; the first one for a node that is none."""
+    """Return the region of a member, or the first region if `number` is not a member."""
     found = next((member.region for member in ring.members if member.number == number), None)
     return regions_of(ring)[0] if found is None else found
 
 
 def in_region(ring: RingT, region: str) -> RingT:
-    """The members and owners of one region alone."""
+    """Return `ring` reduced to the members and owners of one region."""
     if not ring.further:
         return ring
     members = [member for member in ring.members if member.region == region]
@@ -85,7 +78,7 @@ def in_region(ring: RingT, region: str) -> RingT:
 
 
 def tokens_by_member(side: Ring | Side) -> Counter[int]:
-    """How many partitions each member owns."""
+    """Count the partitions that each member owns."""
     found: Counter[int] = Counter()
     for owners in owners_by_region(side).values():
         found.update(owners)
@@ -93,7 +86,7 @@ def tokens_by_member(side: Ring | Side) -> Counter[int]:
 
 
 def nodes_of_largest(members: Sequence[Member]) -> int:
-    """How many nodes the largest region has."""
+    """Return the number of nodes in the largest region."""
     return max(map(len, members_by_region(members).values()))
 
 
@@ -105,7 +98,7 @@ def check_regions(members: Sequence[Member]) -> None:
 
 
 def bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
-    """Which `regions` keep a bucket: a bit for each, or `ALL`."""
+    """Return the bit set of the `regions` that store a bucket, or `ALL`."""
     if len(regions) == 1:
         return ALL
     named = properties.region_names
@@ -116,7 +109,8 @@ def bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
 
 
 def deciding_bits(properties: BucketProperties, side: Collection[str], regions: Sequence[str]) -> int:
-    """Which `regions` decide a conflicts=none bucket on one side of a plan. `side`: its regions, in its own order."""
+    """Return the bit set of the `regions` that decide a `conflicts=none` bucket. `side` lists one side's regions in
+    order."""
     if len(regions) == 1:
         return ALL
     named = properties.region_names
@@ -125,15 +119,15 @@ def deciding_bits(properties: BucketProperties, side: Collection[str], regions: 
 
 
 def with_first(side: Side, region: str) -> Side:
-    """The same members and owners, with `region` as the first region."""
+    """Return `side` with `region` as its first region."""
     owners = owners_by_region(side)
     return Side(side.members, owners.pop(region), owners)
 
 
 def regions_keeping(sizes: Mapping[str, int], regions: Sequence[str], n: int, bits: int = ALL) -> list[str]:
-    """The regions that keep the buckets with `n` and these regions, in order; there is always one.
+    """Return the regions that store buckets with `n` replicas and the bit set `bits`. There is always at least one.
 
-    `sizes`: of one side, as `sizes_of` gives them; `regions`: all by which the bits go.
+    `sizes` comes from `sizes_of`, and `regions` from `regions_of`.
     """
     here = [region for region in sizes if region in regions]
     if len(here) == 1:
@@ -145,14 +139,14 @@ def regions_keeping(sizes: Mapping[str, int], regions: Sequence[str], n: int, bi
 
 
 class ListsTogether:
-    """The preference lists of several regions as one, the same for all their clients: the first replica of each region,
-    then the second of each …"""
+    """Interleaves the preference lists of several regions: the first replica of each region, then the second, and so
+    on."""
 
     def __init__(self, lists: Sequence[PreferenceLists]) -> None:
         self._lists = lists
 
     def of(self, partition: int, n: int) -> PreferenceList:
-        """As `PreferenceLists.of`, for `n` replicas in each region."""
+        """Return the preference list of `partition`, with `n` replicas in each region."""
         fallbacks = [number for lists in self._lists for number in lists.of(partition, n).fallbacks]
         return PreferenceList(self.replicas(partition, n), tuple(fallbacks))
 
@@ -162,10 +156,10 @@ class ListsTogether:
 
 
 class RegionalLists:
-    """The preference lists of one side of a ring: those of each region, made when they are first asked for."""
+    """The preference lists of each region on one side of a plan, built on first use."""
 
     def __init__(self, ring: Ring, regions: Sequence[str]) -> None:
-        """`regions`: as `regions_of` gives them, maybe with some that are not on this side."""
+        """`regions` comes from `regions_of`, and may include regions that exist only on the other side."""
         self._ring = ring
         self._regions = regions
         self._sizes = sizes_of(ring)
@@ -173,30 +167,32 @@ class RegionalLists:
         self._keeping: dict[tuple[int, int], list[str]] = {}
 
     def of(self, region: str) -> PreferenceLists:
-        """The lists of a region that is on this side."""
+        """Return the preference lists of `region`, which must exist on this side."""
         found = self._lists.get(region)
         if found is None:
             found = self._lists[region] = PreferenceLists(in_region(self._ring, region))
         return found
 
     def has(self, region: str) -> bool:
-        """Are there members of it on this side?"""
+        """True if `region` has members on this side."""
         return region in self._sizes
 
     def keeping(self, n: int, bits: int = ALL) -> list[str]:
-        """See `regions_keeping`. It is asked again for each partition."""
+        """Return the result of `regions_keeping` for this side, cached."""
         found = self._keeping.get((n, bits))
         if found is None:
             found = self._keeping[n, bits] = regions_keeping(self._sizes, self._regions, n, bits)
         return found
 
     def copying(self, n: int, bits: int) -> list[str]:
-        """The regions with room for non-voting copies of the buckets that the regions `bits` decide."""
+        """Return the regions that keep non-voting copies: those with `n` members that are not among the deciding
+        `bits`."""
         deciding = self.keeping(n, bits)
         return [region for region, size in self._sizes.items() if size >= n and region not in deciding]
 
     def serving(self, region: str, n: int, bits: int = ALL) -> PreferenceLists | ListsTogether:
-        """The lists by which the clients of `region` are served: its own, if it keeps the bucket."""
+        """Return the lists that serve the clients of `region`: its own if it stores the bucket, or else the first
+        region's."""
         keeping = self.keeping(n, bits)
         if bits & TOGETHER:
             return ListsTogether([self.of(one) for one in keeping])
@@ -204,5 +200,5 @@ class RegionalLists:
 
 
 def shown_region(region: str) -> str:
-    """How sentences call it."""
+    """Return a region's name for use in messages."""
     return region or "the region without a name"

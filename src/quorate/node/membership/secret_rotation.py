@@ -1,20 +1,14 @@
-"""Changing the cluster's secrets while it runs, in two decisions of the members.
+"""Rotates the cluster's secrets without downtime, in two ring decisions.
 
-    begin    a new pair is accepted beside the old one
-    finish   the old pair is not accepted any more
+    begin    members accept a new pair of secrets as well as the old one
+    finish   members stop accepting the old pair
 
-Whoever accepts both proves both, so a node that goes by the first decision can connect with every other, whatever that
-one goes by. The second decision is made when all members go by the first. No connection is closed for it, and no
+A node that accepts both pairs also proves both, so it can connect to any other node. No connection closes, and no
 request fails.
 
-A member that is down when the old pair is dropped cannot connect again until an operator gives it a newer cluster file.
-The same is so of a node that was removed and may still hand over what only it has: it gets no new
-secrets. So the cluster waits for both, unless an operator says otherwise.
-
-Rejected: a time after which the old pair is dropped by itself (a member may be down for longer, and nobody would know
-why it cannot return).
-
-Also rejected: changing the secret in the configuration (each node would need two restarts, in the right order).
+A member that is down when the old pair is dropped cannot reconnect until an operator gives it a newer cluster file. A
+removed node never gets the new secrets, and may still have data to hand over. So `finish` waits for both kinds of node
+unless the operator overrides it, and the old pair never expires automatically.
 """
 
 from __future__ import annotations
@@ -45,7 +39,7 @@ Reply = Callable[[Admin | Failure], None]
 
 
 class SecretRotation:
-    """The secrets of this cluster, changed from this node."""
+    """Carries out an operator's commands to rotate the secrets."""
 
     def __init__(
         self,
@@ -56,7 +50,7 @@ class SecretRotation:
         decisions: RingDecisions,
         has_guests: Callable[[], bool],
     ) -> None:
-        """`has_guests()`: may a removed node still hand over something?"""
+        """`has_guests()` returns whether a removed node may still have data to hand over."""
         self._ports = ports
         self._view = view
         self._peers = peers
@@ -65,7 +59,7 @@ class SecretRotation:
         self._has_guests = has_guests
 
     def take(self, step: RotationStep, reply: Reply) -> None:
-        """See `node.store.Store.rotate_secret`."""
+        """Carry out one step of a rotation, and reply with the rotation's status."""
         run(self._take(step), reply)
 
     async def _take(self, step: RotationStep) -> Admin | Failure:
@@ -86,7 +80,7 @@ class SecretRotation:
         return failure or await self._document()
 
     async def _decided(self, before: list[ClusterSecret], after: list[ClusterSecret]) -> Failure | None:
-        """Have the members accept `after`, if they accept `before` now."""
+        """Have the members replace the secrets `before` with `after`. Fails if the secrets have changed since."""
 
         def change(present: ClusterMetadata) -> ClusterMetadata:
             if present.secrets != before:

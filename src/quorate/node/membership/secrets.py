@@ -1,18 +1,14 @@
-"""The secrets of a cluster, and what each of them lets a node do.
+"""The cluster's two secrets, and what each allows.
 
-- The *cluster secret* is in the configuration of new nodes. It lets a node ask to join, and nothing else.
-- The *membership key* is random, and no operator ever handles it. Members learn it with the ring, which the others send
-  to a node only when that is a member of it. It lets a node be one: read, write, vote.
+- The *cluster secret* is in the configuration of new nodes. It only lets a node ask to join.
+- The *membership key* is random, and operators never handle it. It travels with the ring, which only members receive in
+  full. It lets a node read, write and vote.
 
-So a configuration file that leaks gives no access to data. The two belong together, and change together: during a
-rotation a cluster accepts two pairs (`node.membership.secret_rotation`).
+So a leaked configuration file gives no access to data. The two form a pair, and are rotated together
+(`secret_rotation`).
 
-A node that waits to join proves who it is by a pair of keys: its id follows from the public one. Without that, whoever
-knows the secret could ask under the id of a member, and be sent the membership key.
-
-Rejected: members' ids as what only members know (they are in logs and in documents for operators); a key pair for each
-member (one that has lost its disk has lost it, and the others could not always decide on a new one: of two members, the
-one that is left has no majority).
+A candidate's id is derived from a public key, and it must prove that it holds the private key. Otherwise anyone with
+the cluster secret could ask under a member's id, and receive the membership key.
 """
 
 from __future__ import annotations
@@ -27,35 +23,35 @@ from quorate.base.ranges import Reason, Text
 from quorate.net.handshake import MACS_MAX
 
 ACCEPTED_MAX: Final = MACS_MAX
-"""Pairs that a cluster accepts at a time."""
+"""The number of pairs that a cluster accepts during a rotation."""
 KEY_BYTES: Final = 32
 _ID_DIGITS: Final = 32
 
 
 class ClusterSecret(msgspec.Struct, frozen=True):
-    """One pair; see the module."""
+    """A cluster secret, with the membership key that belongs to it."""
 
     secret: Reason
-    """As in the configuration of a node."""
+    """The cluster secret, as it appears in a node's configuration."""
     membership_key: Text
-    """Hexadecimal digits."""
+    """The membership key, in hexadecimal digits."""
 
     def __repr__(self) -> str:
-        """Rings are logged when something is wrong with them."""
+        """Hide the secrets, because faulty rings are logged."""
         return "ClusterSecret(…)"
 
     def derived(self, purpose: str) -> ClusterSecret:
-        """Another pair, which follows from this one and tells nothing of it."""
+        """Return a pair that is derived from this one for `purpose`, and does not reveal it."""
         return ClusterSecret(_derived(purpose, self.secret), _derived(purpose, self.membership_key))
 
 
 def id_of_key(key: str) -> str:
-    """The id of the node that has this public key."""
+    """Return the id of the node that has this public key."""
     return hashlib.sha256(f"quorate node {key}".encode()).hexdigest()[:_ID_DIGITS]
 
 
 def newest(secrets: Sequence[ClusterSecret]) -> ClusterSecret | None:
-    """The pair that stays when a rotation ends."""
+    """Return the pair that remains when a rotation ends."""
     return secrets[-1] if secrets else None
 
 

@@ -1,8 +1,4 @@
-"""The parts of this folder, put together; and each newer ring, passed on to the other parts of the node.
-
-`CurrentRing` says by which ring the node goes; here everybody else is told when that changes, in one fixed order: the
-transport first, so that new members can be reached, then what is known of members, then the work that follows.
-"""
+"""Assembles the parts of membership, and tells each of them about every new ring."""
 
 from __future__ import annotations
 
@@ -46,14 +42,14 @@ from quorate.node.transactions.trace_survey import TraceSurvey
 from quorate.node.users.changes import UserChanges
 
 LINGER_MAX_MS: Final = 1_800_000.0
-"""How long a member that has left in good order may keep its connections, to hand over what it holds for others. One
-that was removed without its doing is let in whenever it comes back."""
+"""How long a member that left through a plan may stay connected to hand over its hints. A member that was removed while
+unreachable may connect at any time."""
 
 Handler = Callable[[int, Any, float], None]
 
 
 class RingService:
-    """All parts of it; made once by `Node`."""
+    """Owns one node's ring consensus, plans, gossip, and changes to the cluster metadata."""
 
     def __init__(
         self,
@@ -71,20 +67,20 @@ class RingService:
         on_departed: Callable[[], None],
         on_member_connected: Callable[[int], None],
     ) -> None:
-        """`on_member_connected(number)`: somebody who has become a member is connected already."""
+        """`on_member_connected(number)` is called when a peer that is already connected becomes a member."""
         self._ports, self._view, self._peers = ports, view, peers
         self._rings, self._storage = rings, storage
         self._own, self._on_member_connected = own, on_member_connected
         self.on_ring: list[Callable[[], None]] = []
-        """Called, in this order, when the node goes by a newer ring, after all that is here."""
+        """Called in order after each switch to a newer ring, once the parts of this class have seen it."""
         self._lingering: dict[int, float] = {}
-        """Members that departed and may still have something to hand over → until when (monotonic milliseconds)."""
+        """The former members that may still hand over data, each with the monotonic time until which it may."""
         self._guests: list[int] = []
-        """These, and those that were removed without their doing, which may come back at any time."""
+        """All former members that may connect: the lingering ones, and those that were removed while unreachable."""
         self._known = dict(view.names)
-        """The members of the ring before the next one."""
+        """The members of the previous ring, to detect joins and departures."""
         self._secrets = view.metadata.secrets
-        """The same of its secrets."""
+        """The secrets of the previous ring, to detect that one was dropped."""
         self.decisions = decisions = RingDecisions(ports, read_only_mode, view, peers, rings)
         self._recovery = VoterRecovery(ports, view, rings)
         self.gossip = gossip = GossipRounds(
@@ -120,7 +116,6 @@ class RingService:
         self._add_checks()
 
     def start(self) -> None:
-        """Begin to take part."""
         self._emptied.start()
         self._rings.start()
         self._set_members()
@@ -136,13 +131,13 @@ class RingService:
         self.departure.on_ring()
 
     def on_connected(self) -> None:
-        """A member has connected."""
+        """Resume the work that was waiting for a member to connect."""
         self._recovery.on_connected()
         self._plan_driver.on_connected()
         self._emptied.look_again()
 
     def out_of_touch(self) -> str:
-        """What to do if the members have moved and cannot find each other; empty if that is not so, for all we know."""
+        """Return advice for the operator if this node has moved and reaches no other member, or else ""."""
         own = self._own
         others = self._view.other_numbers
         if not others or any(self._ports.transport.connected(number) for number in others):
@@ -155,14 +150,16 @@ class RingService:
         )
 
     def has_guests(self) -> bool:
-        """Is a node connected that has left the cluster, and may still hand over what it holds? Or may one come back
-        that was removed without its doing, less than `grace` ago? What was collected without it, it could not bring."""
+        """True if a former member may still hand over data, which must delay the collection of tombstones.
+
+        That is so while one is connected, and for `grace` after one was removed while unreachable.
+        """
         since_ms = self._ports.clock.wall_ms() - self._ports.options.grace_ms
         removed_lately = any(gone.owes_since_ms > since_ms for gone in self._view.ring.departed)
         return removed_lately or any(self._ports.transport.connected(number) for number in self._guests)
 
     def handlers(self, on_reply: Handler) -> dict[type, Handler]:
-        """Of the messages about the ring. No deadline matters for them, so their age does not."""
+        """Return the handlers of the membership messages. These have no deadlines, so most ignore a message's age."""
 
         def plain(handler: Callable[[int, Any], None]) -> Handler:
             return lambda member, message, age_ms: handler(member, message)
@@ -216,7 +213,7 @@ class RingService:
         return handle
 
     def _on_ring(self) -> None:
-        """The node goes by a newer ring."""
+        """Tell all parts that the node has switched to a newer ring."""
         view, now_ms = self._view, self._ports.clock.monotonic_ms()
         before, self._known = self._known, dict(view.names)
         for number in before:
@@ -225,7 +222,7 @@ class RingService:
                 self._peers.detector.forget(number)
                 self._peers.losses.forget(number)
                 self._lingering[number] = now_ms + LINGER_MAX_MS
-                self._rings.tell(number)  # It is in no ring that is announced to members.
+                self._rings.tell(number)  # Announcements go only to current members.
         self._storage.trees.buckets_changed()
         self._storage.registers.traced.on_ring()
         self._storage.withheld.on_ring()
@@ -247,9 +244,10 @@ class RingService:
         self.departure.on_ring()
 
     def _follow_members(self) -> None:
-        """When a secret was dropped, nodes that have left are disconnected. They get newer rings as long as they are
-        connected, and may have one with the new secrets only if they can prove that they know these. (The transport
-        does the same with newcomers.)"""
+        """Update the transport's members. If a secret was dropped, first disconnect all former members.
+
+        They must authenticate again before they can receive a ring with the remaining secret.
+        """
         before, self._secrets = self._secrets, self._view.metadata.secrets
         if any(secret not in self._secrets for secret in before):
             self._ports.transport.set_members(self._view.ring.members, self._view.ring.departed, [])
@@ -258,7 +256,7 @@ class RingService:
             self._set_members()
 
     def _set_members(self) -> None:
-        """Have the transport connect with the ring's members."""
+        """Tell the transport which members to connect to, and which former members to admit."""
         now_ms, ring = self._ports.clock.monotonic_ms(), self._view.ring
         self._lingering = {number: until for number, until in self._lingering.items() if until > now_ms}
         self._guests = [*self._lingering, *(gone.number for gone in ring.departed if gone.owes_since_ms)]

@@ -1,16 +1,10 @@
-"""Workers: the members that are processes of one host, so that a machine's cores all serve.
+"""Workers: several members that run on one host, so that all of its cores serve.
 
-A worker is a member like any other, and nothing between nodes knows of the word: it has a number, tokens and a store
-of its own, and shares with its siblings only the label `host`, which keeps replicas of a key apart. What makes members
-the workers of a host is how they are called: those of n4 are n4.1, n4.2 and so on. Operators mean them all by that
-name, and each by its own.
+A worker is an ordinary member with its own number, partitions and store. Only the names tie workers together: those of
+the host n4 are called n4.1, n4.2 and so on, and an operator can address all of them as n4. Their common `host` label
+keeps the replicas of a key on different machines.
 
-Invariants: a name or an id that somebody has means that one alone, whatever others are called; members on different
-hosts are never taken for workers of one, however they are called.
-
-Rejected: a field of `Member` (it would change the ring that is stored and sent, to say what the name says); the label
-`host` as the name (machines are called otherwise than nodes, and the nodes of a cluster on one machine share one
-without being each other's workers).
+An exact name or id always means that one node. Members on different hosts are never treated as workers of one host.
 """
 
 from __future__ import annotations
@@ -22,7 +16,7 @@ from quorate.base.errors import CallerError
 
 
 class Named(Protocol):
-    """A member, or who would like to be one."""
+    """A member or a candidate."""
 
     @property
     def id(self) -> str: ...
@@ -37,12 +31,12 @@ T = TypeVar("T")
 
 
 def worker_name(host_name: str, index: int) -> str:
-    """The name of worker `index` (from 1) of the host that operators call `host_name`."""
+    """Return the name of worker `index` (from 1) of the host that operators call `host_name`."""
     return f"{host_name}.{index}"
 
 
 def split_worker_name(name: str) -> tuple[str, int] | None:
-    """("n4", 2) of "n4.2"; None if this is no worker's name."""
+    """Split "n4.2" into ("n4", 2). Returns None if `name` is not a worker's name."""
     host_name, dot, digits = name.rpartition(".")
     if not dot or not host_name or not digits.isascii() or not digits.isdigit() or digits[0] == "0":
         return None
@@ -50,10 +44,11 @@ def split_worker_name(name: str) -> tuple[str, int] | None:
 
 
 def called(everybody: Sequence[N], name: str) -> list[N]:
-    """Who is meant by `name`: the one with this name or id, else the workers of the host of this name, by their index,
-    else the node or host whose name continues with a domain, as quorate-1.example.com does after quorate-1.
+    """Return the nodes that an operator means by `name`, or an empty list.
 
-    Nobody: an empty list. Raises `CallerError` if `name` is short for several, or if workers are on different hosts.
+    That is the node with this name or id; or else the workers of the host with this name; or else the node or host
+    whose name adds a domain, such as quorate-1.example.com for quorate-1. Raises `CallerError` if `name` is ambiguous,
+    or if the workers are on different hosts.
     """
     exact = [one for one in everybody if name in (one.name, one.id)]
     if exact:
@@ -73,9 +68,10 @@ def called(everybody: Sequence[N], name: str) -> list[N]:
 
 
 def by_host(everybody: Sequence[T], labels: Callable[[T], tuple[str, str]]) -> list[tuple[str, list[T]]]:
-    """(how it is called, who it is) for every host that has several workers here, and for everybody else alone.
+    """Group the workers of each host, and return (name, nodes) for each such group and for each other node.
 
-    In the order of `everybody`, workers by their index. `labels` gives the name of one, and its label `host`.
+    Groups keep the order of `everybody`, and workers are sorted by index. `labels` returns a node's name and its
+    `host`.
     """
     hosts: dict[tuple[str, str], list[tuple[int, T]]] = {}
     for one in everybody:

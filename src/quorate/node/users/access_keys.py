@@ -1,11 +1,9 @@
-"""Access keys, with which users sign requests to DynamoDB's API.
+"""Access keys, with which users sign requests to the DynamoDB API.
 
-A signature can only be checked with its secret, and nodes store only hashes of passwords. So each stored hash yields
-one access key. The key is valid as long as its password, and is replaced in the same two steps. It reveals nothing
-about the password. Backups contain the hashes, so the key also depends on the cluster's membership key, which they
-lack. Rotating the cluster secret therefore replaces all access keys.
-
-Rejected: the password as the secret. Nodes would have to store it, and one captured request would allow fast guessing.
+Checking a signature requires its secret, but nodes store only hashes of passwords. So each stored hash yields one
+access key, which is valid as long as that password and reveals nothing about it. Backups contain the hashes, so the key
+also depends on the cluster's membership key, which backups lack. Rotating the cluster secret therefore replaces all
+access keys.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Changing users: a decision of the members, like every change of the cluster's metadata.
+"""Adds, changes and deletes users by a ring decision.
 
-The reply comes when all members in reach go by the change, so that a user who was deleted can log in nowhere. A node
-that is cut off from the others learns of it when it is back.
+The reply is sent when all reachable members use the new ring, so a deleted user can no longer log in to any of them. A
+member that is cut off learns of the change when it reconnects.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Reply = Callable[[Admin | Failure], None]
 
 
 class UserChanges:
-    """The users of this cluster, changed from this node."""
+    """Carries out an operator's commands to change users."""
 
     def __init__(
         self, ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
@@ -40,11 +40,10 @@ class UserChanges:
         self._decisions = decisions
 
     def set(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:
-        """See `node.store.Store.set_user`."""
+        """Add the user `name`, or apply `change` to it. A `password` is added to the user's valid ones."""
         self._change(lambda users: changed_users(users, name, change, password), reply)
 
     def delete(self, name: str, reply: Reply) -> None:
-        """See `node.store.Store.delete_user`."""
         self._change(lambda users: without_user(users, name), reply)
 
     def _change(self, change: Callable[[Mapping[str, User]], dict[str, User]], reply: Reply) -> None:
@@ -59,7 +58,7 @@ class UserChanges:
             return replace(present, ring=ring, users=change(present.users))
 
         try:
-            # What makes no sense now is refused at once, with or without a majority in reach.
+            # Reject an invalid change immediately, even if no majority is reachable.
             changed(self._view.metadata)
         except CallerError as error:
             return Failure("caller", str(error))

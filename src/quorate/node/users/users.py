@@ -1,18 +1,14 @@
-"""Users: who may read and write which buckets, and how their passwords are stored.
+"""Users: their rights to buckets, and how their passwords are stored.
 
-Users are cluster metadata, decided together with the ring (`node.membership.metadata`), so a change holds on all nodes.
-The user `default` is not among them: it has every right, and its password is in the configuration.
+Users are cluster metadata, so a change applies on all nodes. The user `default` is not stored there: it has every
+right, and its password is in the configuration.
 
-A right names a bucket, or with a final `*` all buckets whose names begin so. Who may write a bucket may also read it:
-most writes build on a read. An *admin* has every right.
+A right names a bucket, or a prefix followed by `*`. The right to write includes the right to read, because most writes
+build on a read. An *admin* has every right.
 
-Up to two passwords of a user are valid, so that a password can be replaced while clients still use the old one.
-
-Passwords that people choose are stored as scrypt hashes, which take long to guess. Its parameters are constants, not
-part of the hash: whoever could choose them could make a login take any time and memory. Passwords of 256 random bits
-cannot be guessed, so one round of SHA-256 is enough, and logins with them are fast.
-
-Rejected: groups of rights (roles). A user is as quickly made as a role is granted.
+A user can have two valid passwords, so that one can be replaced while clients still use it. Chosen passwords are stored
+as scrypt hashes. The scrypt parameters are constants, so a stored hash cannot make a login arbitrarily expensive.
+Generated passwords have 256 random bits, so one round of SHA-256 suffices, and logins with them are fast.
 """
 
 from __future__ import annotations
@@ -32,10 +28,10 @@ from quorate.base.ranges import Text
 DEFAULT_USER: Final = "default"
 ANY: Final = "*"
 NO_ADMIN: Final = " is no admin"
-"""Follows the user in each refusal of what only admins may do."""
+"""Follows the user's name in every error about an action that is reserved for admins."""
 USERS_MAX: Final = 1_000
 PATTERNS_MAX: Final = 32
-"""Buckets or prefixes that a user may read, and as many to write."""
+"""The most buckets or prefixes in each of a user's two lists of rights."""
 PASSWORDS_MAX: Final = 2
 NAME_LENGTH_MAX: Final = 64
 SALT_BYTES: Final = 16
@@ -43,14 +39,14 @@ DIGEST_BYTES: Final = 32
 PASSWORD_LENGTH_MIN: Final = 12
 PASSWORD_BYTES_MAX: Final = 512
 BUCKETS_REMEMBERED_MAX: Final = 1_024
-"""Buckets that an account has been judged for; at this, it forgets them all."""
+"""An account caches its rights for up to this many buckets, and then clears the cache."""
 
 _N, _R, _P = 1 << 14, 8, 1
-"""What scrypt's author recommends for logins: 16 MiB, and about 60 ms of a processor."""
+"""The scrypt parameters that its author recommends for logins: 16 MiB, and about 60 ms of processor time."""
 
 
 class PasswordHash(msgspec.Struct, frozen=True):
-    """A password as it is stored. The salt also tells the two passwords of a user apart."""
+    """A stored password. The salt also distinguishes a user's two passwords."""
 
     kind: Literal["scrypt", "sha256"]
     salt: Annotated[bytes, msgspec.Meta(min_length=SALT_BYTES, max_length=SALT_BYTES)]
@@ -61,45 +57,46 @@ Patterns = Annotated[list[Text], msgspec.Meta(max_length=PATTERNS_MAX)]
 
 
 class User(msgspec.Struct, frozen=True):
-    """What was decided about one user."""
+    """A user's rights and passwords, as stored in the cluster metadata."""
 
     read: Patterns = []
     write: Patterns = []
     admin: bool = False
     passwords: Annotated[list[PasswordHash], msgspec.Meta(max_length=PASSWORDS_MAX)] = []
-    """The newest last."""
+    """The valid passwords, oldest first."""
 
 
 class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What an operator wants of a user. What is None stays as it is."""
+    """An operator's change to a user. Fields that are None stay as they are."""
 
     read: list[str] | None = None
     write: list[str] | None = None
     admin: bool | None = None
     drop_old: bool = False
-    """Only the newest password stays valid."""
+    """True to invalidate all passwords but the newest."""
 
 
 Users = Mapping[str, User]
 
 
 def hash_slowly(password: bytes, salt: bytes) -> PasswordHash:
-    """Takes long, though not the interpreter's lock: never call it on the event loop."""
+    """Hash a chosen password with scrypt. This is slow and releases the GIL, so call it in a thread."""
     return PasswordHash("scrypt", salt, hashlib.scrypt(password, salt=salt, n=_N, r=_R, p=_P, dklen=DIGEST_BYTES))
 
 
 def hash_random(password: bytes, salt: bytes) -> PasswordHash:
-    """For a password of 256 random bits."""
+    """Hash a generated password of 256 random bits with SHA-256."""
     return PasswordHash("sha256", salt, hashlib.sha256(salt + password).digest())
 
 
 def matching_random(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
-    """The hash that is of `password`, if that is a random one."""
+    """Return the SHA-256 hash among `hashes` that matches `password`, or None."""
     return _matching(password, [known for known in hashes if known.kind == "sha256"], hash_random)
 
 
 def matching_slowly(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
-    """The hash that is of `password`, if a person has chosen it. Takes as long if there is no such hash."""
+    """Return the scrypt hash among `hashes` that matches `password`, or None. It is slow even if there is no scrypt
+    hash."""
     nothing = PasswordHash("scrypt", bytes(SALT_BYTES), b"")
     return _matching(password, [known for known in hashes if known.kind == "scrypt"] or [nothing], hash_slowly)
 
@@ -115,13 +112,13 @@ def _matching(
 
 
 def check_password(password: str) -> None:
-    """Raise `CallerError` unless a person may choose this password."""
+    """Raise `CallerError` if a chosen password is too short or too long."""
     if len(password) < PASSWORD_LENGTH_MIN or len(password.encode()) > PASSWORD_BYTES_MAX:
         raise CallerError(f"a password has at least {PASSWORD_LENGTH_MIN} characters; this one has {len(password)}")
 
 
 def changed_users(users: Users, name: str, change: UserChange, password: PasswordHash | None) -> dict[str, User]:
-    """`users` after `change` to one of them, who is added if there is none by that `name`. Raises `CallerError`."""
+    """Return `users` after applying `change` to the user `name`, who is added if new. Raises `CallerError`."""
     _check_name(name)
     known = users.get(name)
     if known is None and password is None:
@@ -147,19 +144,19 @@ def changed_users(users: Users, name: str, change: UserChange, password: Passwor
 
 
 def without_user(users: Users, name: str) -> dict[str, User]:
-    """`users` without this one. Raises `CallerError` if there is none."""
+    """Return `users` without the user `name`. Raises `CallerError` if there is no such user."""
     if name not in users:
         raise CallerError(f"there is no user '{name}'. `quorate user list` shows all")
     return {other: user for other, user in users.items() if other != name}
 
 
 def without_passwords(users: Users) -> dict[str, User]:
-    """For copies of the metadata that leave the cluster."""
+    """Return `users` without password hashes, for copies of the metadata that leave the cluster."""
     return {name: replace(user, passwords=[]) for name, user in users.items()}
 
 
 def users_document(users: Users) -> dict[str, Any]:
-    """What people may see of users: of passwords, only how many are valid."""
+    """Return the users as a document for operators. It shows only the number of valid passwords."""
     return {
         name: {"admin": user.admin, "read": user.read, "write": user.write, "passwords": len(user.passwords)}
         for name, user in sorted(users.items())
@@ -188,40 +185,40 @@ def _patterns(patterns: Sequence[str]) -> list[str]:
 
 
 class Account:
-    """A user as connections go by it: it remembers which buckets it was judged for."""
+    """The rights of a logged-in user, with a cache of the answers for each bucket."""
 
     __slots__ = ("_read", "_write", "everything", "name", "readable", "writable")
 
     def __init__(self, name: str, user: User) -> None:
         self.name = name
         self.everything = user.admin
-        """Every right."""
+        """True if the user has every right."""
         self._write = [pattern.encode() for pattern in user.write]
         self._read = [*self._write, *(pattern.encode() for pattern in user.read)]
         self.readable: dict[bytes, bool] = {}
-        """Bucket → the answer of `reads`, if it was asked."""
+        """The cached results of `reads`, by bucket."""
         self.writable: dict[bytes, bool] = {}
 
     def reads(self, bucket: bytes) -> bool:
-        """May this user read `bucket`?"""
+        """True if this user may read `bucket`."""
         found = self.readable.get(bucket)
         return self._judge(bucket, self.readable, self._read) if found is None else found
 
     def writes(self, bucket: bytes) -> bool:
-        """May this user write `bucket`?"""
+        """True if this user may write `bucket`."""
         found = self.writable.get(bucket)
         return self._judge(bucket, self.writable, self._write) if found is None else found
 
     def rights(self, to_write: bool) -> list[bytes]:
-        """The names, and prefixes with a `*`, of the buckets that this user may read, or write."""
+        """Return the bucket names and prefixes that this user may write (if `to_write`) or read."""
         return [ANY.encode()] if self.everything else self._write if to_write else self._read
 
     def _judge(self, bucket: bytes, judged: dict[bytes, bool], patterns: list[bytes]) -> bool:
         may = self.everything or any(covers(pattern, bucket) for pattern in patterns)
         if len(judged) >= BUCKETS_REMEMBERED_MAX:
             judged.clear()
-        # The part of a key's name before the colon is looked up here. If it is no bucket's name, the key is in the
-        # default bucket, whatever the patterns cover.
+        # Callers look up a key's prefix in this cache. A prefix that is not a valid bucket name means the default
+        # bucket, whatever the patterns cover, so it must not be cached.
         if is_bucket_name(bucket):
             judged[bucket] = may
         return may
@@ -233,6 +230,6 @@ def covers(pattern: bytes, bucket: bytes) -> bool:
 
 
 EVERYTHING: Final = Account(DEFAULT_USER, User(admin=True))
-"""The user `default`."""
+"""The account of the user `default`."""
 NOTHING: Final = Account("", User())
-"""Who has not logged in."""
+"""The account of a client that has not logged in."""

@@ -13,11 +13,11 @@ from quorate.dynamo.gossip.peers import LATE_MS
 from quorate.dynamo.gossip.silence import ASIDE_MS_MAX, SILENT_MS, TIMES_USUAL, Silence
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
-from quorate.net.requests import AGED_TURNS, TICK_MS, RequestTable
+from quorate.net.requests import AGED_TICKS, TICK_MS, RequestTable
 from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import Ports, SmallCluster, World
 
-NOTICED_MS = SILENT_MS + (AGED_TURNS + 1) * TICK_MS
+NOTICED_MS = SILENT_MS + (AGED_TICKS + 1) * TICK_MS
 """At the latest so long after it stopped answering a peer under load is known to be silent."""
 
 
@@ -284,7 +284,7 @@ def test_a_turn_that_came_late_judges_nobody() -> None:
     cluster.put(1, b"k", b"v")
     cluster.world.run(1_000)
     node = cluster.nodes[1]
-    node.peers.requests._on_turn = lambda now_ms, late_ms: None
+    node.peers.requests._on_tick = lambda now_ms, late_ms: None
     cluster.muted = {2}
     start_reads(cluster, 50)
     now_ms = cluster.world.now_ms

@@ -1,4 +1,11 @@
-"""The ring versions of a plan."""
+"""Derives each ring version of a plan from the previous one. `dynamo.ring.transition` describes the stages.
+
+`advance` says when a stage may end. A plan can be aborted until READ_NEW. After that it can only go forward, because
+data that was read from the new side must stay readable.
+
+There are two joint stages because nodes can be one version apart: with a single one, a read of the new side could miss
+a write to the old side. Changes that affect no preference list, such as a new address, need no stages.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +18,8 @@ from quorate.base.members import Departed, Member
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, Transition, side_of
 
 FORCED_VERSIONS = 1 << 20
-"""How far a forced ring's version is above the last one that is known, so that no other ring has it, whatever a lost
-majority may have decided: a change of the ring a minute would take two years to get there."""
+"""The amount by which a forced ring raises the version, to stay clear of anything that the lost majority may have
+decided. At one change a minute, that would take two years."""
 LONG_AGO_MS = 1
 
 
@@ -23,7 +30,7 @@ def check_steady(ring: StagedRing) -> None:
 
 
 def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> StagedRing:
-    """The first version of a plan: READ_OLD. Raises `CallerError` if another one is under way."""
+    """Return the first ring of a plan, in the stage READ_OLD. Raises `CallerError` if another plan is under way."""
     check_steady(ring)
     version = ring.version + 1
     before = side_of(ring)
@@ -38,7 +45,7 @@ def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> S
 
 
 def connecting(ring: StagedRing) -> StagedRing:
-    """`ring`, which begins a plan, as the one that waits for its newcomers first; the same if there are none."""
+    """Return the first ring of a plan in the stage CONNECT if the plan adds members, or else unchanged."""
     transition = ring.transition
     if transition is None or not transition.joining:
         return ring
@@ -46,8 +53,8 @@ def connecting(ring: StagedRing) -> StagedRing:
 
 
 def next_stage(ring: StagedRing, away: Collection[int] = (), wall_ms: int = LONG_AGO_MS) -> StagedRing:
-    """The version that follows once `advance.may_advance` says nothing against it. `away`: members that are out of
-    reach as it is decided, at `wall_ms`."""
+    """Return the ring of the next stage. `away` are the members that are unreachable at `wall_ms`, the time of the
+    decision."""
     transition = ring.transition
     assert transition is not None, "a steady ring has no next stage"
     version = ring.version + 1
@@ -64,11 +71,11 @@ def next_stage(ring: StagedRing, away: Collection[int] = (), wall_ms: int = LONG
 
 
 def abort(ring: StagedRing) -> StagedRing:
-    """The version that takes the plan back. Raises `CallerError` if there is none, or it has gone too far.
+    """Return the ring that cancels the current plan. Raises `CallerError` if there is none, or it has reached READ_NEW.
 
-    It may be decided at any time until then: everything acknowledged since is on the side before as well, or in hints
-    for it. A newcomer may hold those, so it departs, and hands them over when it can. What it holds besides came from
-    the others, so no collection has to wait for it, as for other members (`Departed.owes_since_ms`).
+    Every write acknowledged so far is also on the old side, or in hints for it. A joining node may hold such hints, so
+    it may connect later to deliver them. Its other data came from the members, so tombstone collection need not wait
+    for it.
     """
     transition = ring.transition
     if transition is None:
@@ -82,11 +89,10 @@ def abort(ring: StagedRing) -> StagedRing:
 
 
 def steady_ring(ring: StagedRing, side: Side, away: Collection[int] = (), wall_ms: int = LONG_AGO_MS) -> StagedRing:
-    """The next version, steady, with the members and owners of `side`.
+    """Return the next ring, without a plan, and with the members and owners of `side`.
 
-    All others have departed, except newcomers who were still to connect: these have taken no write. Who of them is
-    `away`, or was said to have stopped, has handed over nothing. What a region wrote last that leaves as a whole may be
-    on its members alone.
+    All other members are recorded as departed, except joining nodes that were still in CONNECT and so took no write. A
+    departed member may still hold unique data if it is `away`, was declared lost, or leaves with its whole region.
     """
     staying = {member.number: True for member in side.members}
     regions = {member.region: True for member in side.members}
@@ -108,7 +114,7 @@ def steady_ring(ring: StagedRing, side: Side, away: Collection[int] = (), wall_m
 
 
 def forced(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> StagedRing:
-    """READ_OLD upon a steady ring as an operator's force begins it: at a version that nobody can have decided."""
+    """Return the first ring of a forced plan, at a version that no lost majority can have reached."""
     joint = begin(ring, plan, after, stopped)
     assert joint.transition is not None
     version = ring.version + FORCED_VERSIONS
@@ -117,10 +123,10 @@ def forced(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> 
 
 
 def move_member(ring: StagedRing, member: Member) -> StagedRing:
-    """The next version, in which the member of this number has the name and the addresses of `member`.
+    """Return the next ring, in which the member with this number has the name and addresses of `member`.
 
-    Nobody's replicas change, so it takes no stages, and may be decided while a plan is under way.
-    Raises `CallerError` if anything else differs, the name is another member's, or nothing changes.
+    No replica changes, so this needs no plan and may happen during one. Raises `CallerError` if anything else differs,
+    if the name is taken, or if nothing changes.
     """
     known = next((one for one in ring.members if one.number == member.number), None)
     if known is None:
@@ -145,12 +151,13 @@ def move_member(ring: StagedRing, member: Member) -> StagedRing:
 
 
 def _moved(members: Sequence[Member], moved: Member) -> list[Member]:
-    """`members` with the new name and addresses; a side keeps the weight that it gives the member."""
+    """Return `members` with the new name and addresses of `moved`. Its weight stays, because it may differ between
+    sides."""
     return [msgspec.structs.replace(moved, weight=one.weight) if one.number == moved.number else one for one in members]
 
 
 def _writable(ring: StagedRing) -> list[Member]:
-    """The members that may have taken writes."""
+    """Return the members that may have accepted writes."""
     transition = ring.transition
     if transition is not None and transition.stage == Stage.CONNECT:
         return transition.before.members
@@ -158,7 +165,7 @@ def _writable(ring: StagedRing) -> list[Member]:
 
 
 def _everybody(before: Sequence[Member], after: Sequence[Member]) -> list[Member]:
-    """The members of both sides, each once and as the side after has it."""
+    """Return the members of both sides. One that is on both is taken from `after`."""
     found = {member.number: member for member in before}
     found.update({member.number: member for member in after})
     return list(found.values())
