@@ -1,13 +1,8 @@
-"""The acceptor: a voter's side of Paxos, for the ring that follows the newest one it knows.
+"""The Paxos acceptor, which votes on the successor of the newest ring that it knows.
 
-Invariants: it never votes below a promise; it never gives two values its vote in one attempt; it votes on one base at
-a time, the newest, because whoever proposes upon an older ring is told the newer one and nothing else. So one promise
-and one vote are all that a node has to keep, however long the chain becomes.
-
-Every answer comes as a `Held`, from which it is got only past the disk.
-
-Rejected: keeping the votes on older bases (their rings are decided: nothing can come of them); a separate answer for
-"equal ballot, again" (a repeated question gets the same answer, and so a duplicate is harmless).
+It never votes below its promise, and never for two values under one ballot. A proposer with an older base is only told
+the newer ring. So a node stores one promise and one vote, however many rings there have been. A repeated question gets
+the same answer.
 """
 
 from __future__ import annotations
@@ -31,7 +26,7 @@ from quorate.node.membership.paxos.protocol import (
 
 
 class Acceptor:
-    """Votes for one node, `number`."""
+    """The acceptor of the member `number`."""
 
     __slots__ = ("_ledger", "number")
 
@@ -41,13 +36,13 @@ class Acceptor:
 
     @property
     def may_vote(self) -> bool:
-        """Has this node a vote on what follows its ring, and does it remember how it used it?"""
+        """True if this node is a voter of its current ring, and remembers how it has voted."""
         state = self._ledger.now
         forgetful = state.doubted or state.memory in (Memory.LOST, Memory.ABSTAINING)
         return self.number in state.ring.voters and not forgetful
 
     def on_prepare(self, sender: int, message: Prepare) -> Held[Reply]:
-        """Promise, or say why not. Raises `PeerError` for a question that no proposer asks."""
+        """Promise the message's ballot, or refuse. Raises `PeerError` if no correct proposer would send the message."""
         refused = self._refused(sender, message)
         if refused is not None:
             return refused
@@ -56,7 +51,8 @@ class Acceptor:
         return self._ledger.hold(Promise(message.base, message.ballot, state.accepted))
 
     def on_accept(self, sender: int, message: Accept) -> Held[Reply]:
-        """Vote, or say why not. Raises `PeerError` for a value that cannot follow the base, or a second one."""
+        """Vote for the message's value, or refuse. Raises `PeerError` for an invalid value, or a second one under the
+        same ballot."""
         refused = self._refused(sender, message)
         if refused is not None:
             return refused
@@ -75,7 +71,7 @@ class Acceptor:
             raise PeerError(f"member {sender} asks for votes under {ballot}, which is not its own or out of bounds")
         known = state.ring.id
         if base.position < known.position:
-            # Held: the newer ring may be a forced one, which nobody else knows before this node's disk does.
+            # The newer ring may be one that this node has forced, so it must be durable before a peer learns of it.
             return self._ledger.hold(Refusal(base, ballot, Reason.OUTDATED, ring=state.ring))
         if base.position > known.position:
             return self._ledger.free(Refusal(base, ballot, Reason.BEHIND))

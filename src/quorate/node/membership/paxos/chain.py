@@ -1,13 +1,10 @@
-"""The chain of rings as one node knows it: its newest link, and the rules by which another is put to it.
+"""One node's side of the ring's Paxos: its newest ring, its acceptor and its current proposal. It performs no I/O.
 
-A ring that was decided is adopted if it is of this cluster and ranks higher by (forced, version); how many versions
-were missed in between does not matter, since a ring is whole. A ring of another cluster is refused. Two unequal rings
-of one position are a fork: each node keeps its own and reports the other (`node.membership.paxos.forks`).
+A decided ring of this cluster is adopted if its position (forced, version) is higher. Skipped versions do not matter,
+because each ring is complete. A ring counts as *confirmed* only once it is durable.
 
-A node counts as having *confirmed* a ring when that is durable, never before: stages are built upon it.
-
-Rejected: keeping earlier rings (nobody may act on them, and who lags wants the newest); settling a fork by digest (it
-would silently undo an operator's decision on which writes have been acknowledged since).
+Two different rings with the same position are a fork. The node keeps its own, and reports the other (`forks`). Choosing
+one by digest would silently undo a decision on which acknowledged writes may depend.
 """
 
 from __future__ import annotations
@@ -40,27 +37,27 @@ from quorate.node.membership.paxos.recovery import RecoveryRound
 
 
 class Verdict(IntEnum):
-    """What `learn` made of a ring."""
+    """How a ring passed to `RingChain.learn` relates to the node's own."""
 
     ADOPTED = 0
     KNOWN = 1
     OLDER = 2
     FORKED = 3
-    """Another ring of the same position. Nothing was changed; an operator has to force one of the two, or a third."""
+    """A different ring with the same position. The node keeps its own."""
 
 
 class RingChain:
-    """One node's knowledge of the ring, its vote, and its right to propose. One for each member of a process."""
+    """One member's newest ring, its votes on the next one, and its attempts to propose that one."""
 
     __slots__ = ("_acceptor", "_attempt", "_ledger", "number")
 
     def __init__(self, number: int, saved: LedgerState) -> None:
-        """`saved` is what the disk holds. A state that was made just now is made durable first."""
+        """`saved` is the ledger on disk. A newly created ledger must be written first."""
         self.number = number
         self._ledger = Ledger(saved)
         self._acceptor = Acceptor(number, self._ledger)
         self._attempt: Proposer | None = None
-        """The latest, which ends when another begins."""
+        """The latest attempt. Starting another one ends it."""
 
     @property
     def ring(self) -> RingValue:
@@ -74,78 +71,78 @@ class RingChain:
 
     @property
     def memory(self) -> Memory:
-        """LOST: go through a `RecoveryRound`."""
+        """How much this node remembers of its votes."""
         return Memory(self._ledger.now.memory)
 
     @property
     def doubted(self) -> bool:
-        """May the disk hold an older state than this node once had? Until that is settled, it does not vote."""
+        """True if the store may be an older copy of itself. The node does not vote until that is settled."""
         return self._ledger.now.doubted
 
     def doubt(self, doubted: bool) -> Held[None]:
-        """Whether that is so."""
+        """Set or clear `doubted`."""
         self._ledger.change(replace(self._ledger.now, doubted=doubted))
         return self._ledger.hold(None)
 
     def forget(self) -> Held[None]:
-        """The disk holds an older state than this node once had: what it has voted for since is not known."""
+        """Record that the store is an older copy, so that the votes cast since then are unknown."""
         self._ledger.change(forgotten(self._ledger.now))
         return self._ledger.hold(None)
 
     @property
     def wiped(self) -> bool:
-        """Has this store lost everything, and heard of no member yet that has not?"""
+        """True if the store started empty in an existing cluster, and no member with data has answered yet."""
         return self._ledger.now.wiped
 
     def be_reminded(self) -> Held[None]:
-        """A member that knows the ring has answered."""
+        """Clear `wiped`, because a member with data has answered."""
         self._ledger.change(replace(self._ledger.now, wiped=False))
         return self._ledger.hold(None)
 
     @property
     def is_recovering(self) -> bool:
-        """May a `RecoveryRound` still bring something? A node that abstains may come to vote on this very ring."""
+        """True if a `RecoveryRound` could still restore this node's right to vote on the current ring."""
         return self.memory in (Memory.LOST, Memory.ABSTAINING)
 
     @property
     def unfinished(self) -> RingValue | None:
-        """What this node voted for and has not seen decided. If that lasts, its proposer is gone: `begin` with it."""
+        """The ring that this node has voted for but not seen decided. If that lasts, the proposer has failed."""
         accepted = self._ledger.now.accepted
         return None if accepted is None else accepted.value
 
     def learn(self, ring: RingValue) -> Held[Verdict]:
-        """`ring` was decided, says a peer or our own attempt. Raises `PeerError` if it cannot have been, here.
+        """Adopt the decided `ring` if it is newer. Raises `PeerError` if it is invalid, or belongs to another cluster.
 
-        A ring that is known may not be durable yet, so that verdict is held too: past it the ring is confirmed.
+        The verdict KNOWN is held back too, because a known ring may not be durable yet.
         """
         verdict = self._adopt(ring)
         rests_on_disk = verdict in (Verdict.ADOPTED, Verdict.KNOWN)
         return self._ledger.hold(verdict) if rests_on_disk else self._ledger.free(verdict)
 
     def news_for(self, known: RingId) -> RingValue | None:
-        """What a peer that knows `known` lacks; None if it lacks nothing."""
+        """Return the confirmed ring if it is newer than `known`, or else None."""
         ring = self.confirmed
         return ring if ring.position > known.position else None
 
     def behind(self, known: RingId) -> bool:
-        """Does the peer that told of `known` know what this node lacks?"""
+        """True if `known`, a peer's ring, is newer than this node's."""
         return known.position > self.ring.position
 
     def on_prepare(self, sender: int, message: Prepare) -> Held[Reply]:
-        """See `Acceptor`; raises `PeerError`."""
+        """Adopt the ring that the message brings, if any, and let the acceptor answer. Raises `PeerError`."""
         self._catch_up(sender, message)
         return self._acceptor.on_prepare(sender, message)
 
     def on_accept(self, sender: int, message: Accept) -> Held[Reply]:
-        """See `Acceptor`; raises `PeerError`."""
+        """Adopt the ring that the message brings, if any, and let the acceptor vote. Raises `PeerError`."""
         self._catch_up(sender, message)
         return self._acceptor.on_accept(sender, message)
 
     def begin(self, value: RingValue, above: Ballot = NO_BALLOT) -> Held[Proposer]:
-        """An attempt to have `value` follow this node's ring; `above` is the highest ballot an earlier one heard of.
+        """Start an attempt to have `value` decided as the next ring, with a ballot higher than `above`.
 
-        Raises `CallerError` if `value` cannot follow the ring (plan it again), `Unavailable` if this node has no vote
-        or may have forgotten one: it could use a ballot for the second time.
+        Raises `CallerError` if `value` does not follow the current ring. Raises `Unavailable` if this node may not
+        vote, because it could then reuse a ballot.
         """
         state = self._ledger.now
         fault = succession_fault(state.ring, value)
@@ -163,9 +160,10 @@ class RingChain:
         return self._ledger.hold(self._attempt)
 
     def force(self, value: RingValue) -> Held[Announcement]:
-        """Put `value` above this node's ring without a vote: an operator says that a majority is lost for good.
+        """Adopt `value` without a vote, because an operator has declared the majority lost.
 
-        The operator answers for it that nobody else decides or forces; raises `CallerError` if it does not outrank.
+        The operator must ensure that no other node decides or forces a ring. Raises `CallerError` unless `value`
+        outranks the current ring.
         """
         ring = self.ring
         fault = value_fault(value)
@@ -179,7 +177,7 @@ class RingChain:
         return self._ledger.hold(Announcement(value))
 
     def on_recovery_question(self, question: RecoveryQuestion) -> RecoveryAnswer:
-        """Tell a voter that lost its memory how things stand."""
+        """Answer a voter that has lost the record of its votes."""
         state = self._ledger.now
         if question.base != state.ring.id:
             return RecoveryAnswer(question.base, question.nonce, False, self.news_for(question.base))
@@ -192,10 +190,7 @@ class RingChain:
         return RecoveryAnswer(question.base, question.nonce, blank, None, quiet, lost, state.promised)
 
     def recover(self, recovery: RecoveryRound) -> Held[None]:
-        """Go on with what the recovery brings; it must bring something.
-
-        Does nothing if this node has learned a newer ring since, or has as much already.
-        """
+        """Apply the result of `recovery`, unless this node has since learned a newer ring or recovered already."""
         assert recovery.brings_something and recovery.number == self.number
         if self.is_recovering and recovery.base.id == self.ring.id:
             self._ledger.change(voting_rights.recovered(self._ledger.now, recovery))

@@ -1,7 +1,7 @@
-"""Confirms this node's ring with a majority of the members.
+"""Confirms with a majority of the members that this node's ring is current.
 
-A node that was stalled still has its connections, and does not know yet that its ring is old. Requests for keys find
-that out from the replicas. An answer that rests on the ring alone, such as "no such table", needs this check.
+A node that was stalled still has its connections, and does not know that its ring is old. Requests for keys find that
+out from the replicas. An answer that depends on the ring alone, such as "no such table", needs this check.
 """
 
 from __future__ import annotations
@@ -25,13 +25,14 @@ NO_MAJORITY: Final = Failure("unavailable", "this node cannot reach a majority o
 
 
 async def confirm_ring(ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing) -> Failure | None:
-    """See `node.store.ClusterAdmin.confirm_ring`."""
+    """Wait until this node's ring is at least as new as that of a majority of the voters. Returns a failure if too few
+    answer."""
     if not view.serves:
         return Failure("unavailable", rings.why_not_serving)
     voters, first = rings.chain.ring.voters, view.version
     ends_ms = ports.clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(view.other_numbers)
     versions = {ports.number: first} if ports.number in voters else {}
-    """Of the voters that have at least this node's ring."""
+    """The ring version of each voter that has at least this node's ring."""
     while len(versions) < majority(voters) or view.version < max(versions.values()):
         asked = [voter for voter in voters if voter not in versions and peers.connected(voter)]
         if ports.clock.monotonic_ms() > ends_ms or len(versions) + len(asked) < majority(voters):

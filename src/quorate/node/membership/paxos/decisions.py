@@ -1,14 +1,13 @@
-"""Decisions: having the members decide on a newer ring (`node.membership.paxos.proposer`), and voting on others' rings.
+"""Runs the ring's Paxos on a node: proposes this node's changes, and votes on those of others.
 
-`decide` takes a *change*, a function from the present metadata to the wanted ones, and not a ring: if another ring is
-decided meanwhile, the change is made once more upon that one. So of two changes at once both happen, one after the
-other, or the second is refused by its own function with a reason, so there are never two histories.
+`decide` takes a *change*: a function from the current metadata to the new one. If another ring is decided first, the
+function is applied again to that ring. So two concurrent changes happen one after the other, unless the second one no
+longer makes sense and fails with its reason.
 
-One change at a time; a second one waits for the first. A ring that this node voted for and never saw decided is
-proposed again after a while by whoever notices first: its proposer may be gone.
+A node proposes one change at a time. If it has voted for a ring that is never decided, it eventually proposes that ring
+itself, because the proposer may have failed.
 
-Invariants: an attempt's messages leave only after the proposer's own promise is durable; attempts, their time and the
-waits between them are bounded; the outcome is "decided", "refused", or honestly "unknown".
+The number and the duration of attempts are bounded. A change ends as done, not done, or unknown.
 """
 
 from __future__ import annotations
@@ -47,22 +46,22 @@ from quorate.node.membership.view import NodeView
 log = logging.getLogger(__name__)
 
 WAITING_MAX: Final = 64
-"""Changes that wait for another one."""
+"""The most changes that may queue behind the current one."""
 UNFINISHED_AFTER_MS: Final = 3_000.0
-"""A vote without a decision for so long: its proposer is taken for gone."""
+"""If a vote leads to no decision for this long, its proposer is assumed to have failed."""
 CHECK_INTERVAL_MS: Final = 500.0
 ROUND_TRIPS: Final = 2
-"""An attempt has time for so many, beside its time limit."""
+"""The number of round trips to the farthest member that are added to an attempt's timeout."""
 ABSTENTIONS_MAX: Final = 12
-"""Attempts that fail because members do not remember their votes, before that is reported: about ten seconds."""
+"""After this many attempts (about ten seconds), a majority that is blocked by lost votes is reported as an error."""
 
 Change = Callable[[ClusterMetadata], ClusterMetadata]
-"""The present metadata → what shall follow. Raises `CallerError` if that makes no sense (any more)."""
+"""Returns the metadata that should follow the given one. Raises `CallerError` if the change does not apply to it."""
 Decided = Callable[[Failure | None], None]
 
 
 class _Request:
-    """One change on its way."""
+    """One change, and the progress of proposing it."""
 
     __slots__ = ("attempts", "change", "decided", "done", "highest", "proposed", "sent")
 
@@ -71,16 +70,16 @@ class _Request:
         self.done = done
         self.attempts = 0
         self.sent = False
-        """Others were asked to vote for it, so what becomes of it is not in this node's hands alone."""
+        """True once the change was sent to the voters. From then on, another proposer may complete it."""
         self.highest = NO_BALLOT
         self.proposed: RingValue | None = None
-        """What was proposed last, and may come to be decided yet."""
+        """The latest ring proposed for this change. It may still be decided."""
         self.decided = False
-        """`proposed` was decided, by whichever proposer."""
+        """True if `proposed` has been decided, through any proposer."""
 
 
 class RingDecisions:
-    """Both sides of the consensus, for one node."""
+    """One node's proposer and voter for changes of the cluster metadata."""
 
     def __init__(
         self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView, peers: Peers, rings: CurrentRing
@@ -105,11 +104,11 @@ class RingDecisions:
 
     @property
     def deciding(self) -> bool:
-        """Is this node proposing a ring?"""
+        """True while this node is proposing a change."""
         return self._current is not None
 
     def decide(self, change: Change, done: Decided) -> None:
-        """Have `change` decided; `done(None)` when the node goes by it, else `done(failure)`."""
+        """Propose `change`. Calls `done(None)` once this node uses the resulting ring, or else `done(failure)`."""
         if len(self._waiting) >= WAITING_MAX:
             done(Failure("overloaded", "too many ring changes are queued. Try again later", [], 1_000))
             return
@@ -117,11 +116,11 @@ class RingDecisions:
         self._next()
 
     def decided(self, change: Change) -> Wait[Failure | None]:
-        """`decide` for coroutines."""
+        """Propose `change`, and wait for the result. This is `decide` for coroutines."""
         return Wait(lambda resume: self.decide(change, resume))
 
     def force(self, make: Callable[[ClusterMetadata], ClusterMetadata], done: Decided) -> None:
-        """Put what `make` gives above the present ring without asking anybody (an operator's word)."""
+        """Adopt and announce the result of `make` without a vote, on an operator's order."""
         try:
             base = self._chain.ring
             value = following(base, make(of_value(base)), base.forced + 1)
@@ -131,8 +130,8 @@ class RingDecisions:
             return
         log.warning("ring version %d is forced by an operator, without a majority", value.version)
 
-        def forced(announcement: Announcement) -> None:
-            self._announce(announcement.ring)
+        def forced(_: Announcement) -> None:
+            self._announce()
             done(None)
 
         self._rings.make_durable(held, forced, lambda: done(self._disk_failure(sent=False)))
@@ -149,7 +148,7 @@ class RingDecisions:
         request.done(failure)
 
     def _try(self) -> None:
-        """One more attempt at the current change, upon the ring as it is now."""
+        """Make one more attempt at the current change, based on the newest ring."""
         request = self._current
         assert request is not None
         base = self._chain.ring
@@ -182,7 +181,7 @@ class RingDecisions:
         )
 
     def _timed(self, request: _Request) -> int:
-        """Count one more attempt, which ends in time. Returns its number."""
+        """Count a new attempt, start its timeout, and return its number."""
         request.attempts += 1
         self._attempt += 1
         attempt = self._attempt
@@ -191,8 +190,7 @@ class RingDecisions:
         return attempt
 
     def _keep(self, request: _Request, ring: RingValue) -> None:
-        """It was decided. It is done when this node goes by it, or by what followed; a slow disk may not hold `ring`,
-        the newest, yet."""
+        """Finish a decided change as soon as its ring, or the newer `ring`, is durable on this node."""
         assert request.proposed is not None
         if self._chain.confirmed.position >= request.proposed.position:
             self._finish(None)
@@ -206,8 +204,7 @@ class RingDecisions:
         self._rings.make_durable(self._chain.learn(ring), kept, lambda: self._disk_failed(request))
 
     def _give_up(self, base: RingValue, failure: Failure) -> None:
-        """The change cannot be tried (again) upon `base`. "Not done" is only true if nothing that was proposed for it
-        can have been decided, or come to be: nothing was, or another ring has taken its place."""
+        """End the current change with `failure`, or as unknown if an earlier proposal of it may still be decided."""
         request = self._current
         assert request is not None
         if request.sent and fate_of(request.proposed, base, of_value(base)) is not Fate.PASSED_OVER:
@@ -216,7 +213,8 @@ class RingDecisions:
         self._finish(failure)
 
     def _disk_failed(self, request: _Request) -> None:
-        """The ledger cannot be written any more: this node takes part in no decision until it is restarted."""
+        """Fail `request`, because the ledger cannot be written. This node takes part in no decision until it
+        restarts."""
         if self._current is request:
             self._attempt += 1
             self._finish(self._disk_failure(request.sent))
@@ -247,7 +245,7 @@ class RingDecisions:
             self._ended(proposer.outcome)
 
     def on_reply(self, member: int, reply: Reply) -> None:
-        """A voter's promise, assent or refusal."""
+        """Pass a voter's promise, assent or refusal to the current attempt."""
         proposer = self._proposer
         if proposer is not None:
             self._send(proposer.on_reply(member, reply))
@@ -257,7 +255,7 @@ class RingDecisions:
             return
         proposer = self._proposer
         if proposer is None:
-            # The disk has not answered yet. Should it do so before the next attempt, this one would have no time limit.
+            # The disk has not answered yet. Invalidate the attempt, or it could start later without a timeout.
             self._attempt += 1
             self._retry()
         elif proposer.outcome is None:
@@ -268,7 +266,7 @@ class RingDecisions:
         request = self._current
         assert request is not None
         self._proposer = None
-        self._attempt += 1  # Whatever comes of it later comes too late.
+        self._attempt += 1  # Later events of this attempt are ignored.
         ring = outcome.ring
         if ring is None:
             if outcome.abstaining and request.attempts >= ABSTENTIONS_MAX and not request.sent:
@@ -280,7 +278,7 @@ class RingDecisions:
 
         def learned(_: object) -> None:
             if outcome.end is End.DECIDED:
-                self._announce(ring)
+                self._announce()
             if self._current is not request:
                 return
             if ours:
@@ -291,7 +289,8 @@ class RingDecisions:
         self._rings.make_durable(self._chain.learn(ring), learned, lambda: self._disk_failed(request))
 
     def _retry(self, highest: Ballot | None = None, soon: bool = False) -> None:
-        """Try once more, above `highest` if that is given, after a while or `soon`; or give up."""
+        """Schedule another attempt, after a backoff unless `soon`, with a ballot above `highest`. Gives up after the
+        last one."""
         request = self._current
         assert request is not None
         self._proposer = None
@@ -309,7 +308,7 @@ class RingDecisions:
         self._ports.scheduler.call_later(0.0 if soon else delay_ms, again)
 
     def _undecided(self, request: _Request) -> Failure:
-        """After the last attempt."""
+        """Return the failure for a change that has used up its attempts."""
         if request.decided:
             return Failure("unknown", "the change was decided, and this node's disk does not take it: ask another node")
         if not request.sent:
@@ -318,7 +317,8 @@ class RingDecisions:
         return Failure("unknown", text)
 
     def _stuck(self, abstaining: Sequence[int]) -> Failure:
-        """Too many members have forgotten their votes, and those who could remind them do not answer."""
+        """Return the failure, with advice, for a change that is blocked because the `abstaining` members lost their
+        votes."""
         away = [number for number in self._chain.ring.voters if number in self._peers.disconnected]
         forgetful = self._peers.names(list(abstaining))
         stores = "its store was" if len(forgetful) == 1 else "their stores were"
@@ -338,19 +338,17 @@ class RingDecisions:
             )
         return Failure("unavailable", f"nothing was changed: {text}")
 
-    def _announce(self, ring: RingValue) -> None:
-        """Tell everybody who is connected: it costs one message each, a few times a day."""
+    def _announce(self) -> None:
+        """Send the newest ring to all connected members."""
         for member in self._view.other_numbers:
             self._rings.tell(member)
 
     # --- voting ---
 
     def on_prepare(self, member: int, message: Prepare) -> None:
-        """Raises `PeerError`."""
         self._answer(self._chain.on_prepare(member, message), member)
 
     def on_accept(self, member: int, message: Accept) -> None:
-        """Raises `PeerError`."""
         self._answer(self._chain.on_accept(member, message), member)
 
     def _answer(self, held: Held[Reply], member: int) -> None:

@@ -1,16 +1,13 @@
-"""Forks: two decided rings of one version, and how they become one again.
+"""Merges a fork: two different rings that were decided for the same version.
 
-The members decide twice on a version only if one of them has forgotten its vote, and no member in reach can know: a
-machine was set back to a snapshot, the member that saw its later votes is down, and the other one had left within two
-minutes after the snapshot (`node.peers.incarnations`). Or operators have forced two rings.
+A fork needs a member that has forgotten a vote without any reachable member noticing, for example after its machine was
+restored from a snapshot (`node.peers.incarnations` has the exact conditions). Two operators can also force two rings.
 
-Each ring names those before it. So a fork is noticed by a node that adopts a ring which does not name its own, and by
-two nodes that connect and have different rings of one version. They then apply what the other ring says of buckets, as
-far as their own says nothing else. Changes that contradict each other, or that are about members, are reported.
+Each ring lists the digests of its predecessors. So a node notices a fork when it adopts a ring that does not list its
+own, or when it meets a different ring of the same version. It then proposes the other ring's bucket settings as
+ordinary changes, where its own ring does not contradict them. Contradictions and changes of members are logged.
 
-A fork in which the two rings have different voters is left to operators: each side would decide for itself, for ever.
-
-Rejected: merging two rings outside of the consensus (a third one could be decided meanwhile).
+A fork whose rings have different voters is left to the operator, because each side would keep deciding for itself.
 """
 
 from __future__ import annotations
@@ -36,14 +33,14 @@ from quorate.node.store import Admin
 log = logging.getLogger(__name__)
 
 FORKS_MAX: Final = 4
-"""Rings that wait to be settled."""
+"""The most forked rings that may wait to be merged."""
 RETRY_MS: Final = 2_000.0
 TRIES_MAX: Final = 100
 USERS_SHOWN_MAX: Final = 16
 
 
 class RingForks:
-    """What this node does about forks."""
+    """Merges the changes of forked rings into this node's ring, one ring at a time."""
 
     def __init__(
         self, ports: Ports, view: NodeView, rings: CurrentRing, decisions: RingDecisions, buckets: BucketChanges
@@ -56,7 +53,8 @@ class RingForks:
         self._waiting: list[RingValue] = []
 
     def keep_both(self, other: RingValue) -> None:
-        """`other` was decided, and is not in the history of this node's ring. Raises `PeerError`."""
+        """Merge the changes of `other`, a decided ring that this node's ring does not descend from. Raises
+        `PeerError`."""
         present = self._rings.chain.confirmed
         of_value(other)
         if other.voters != present.voters:
@@ -79,10 +77,10 @@ class RingForks:
             del self._waiting[0]
 
     async def _merged(self, other: RingValue) -> bool:
-        """Are the changes of `other` in this node's ring now?"""
+        """Apply the changes of `other` to this node's ring. Returns False if that must be retried."""
         rings, view = self._rings, self._view
         if rings.chain.confirmed.position <= other.position:
-            # One more version, whatever it says, makes one ring of the two.
+            # Any newer version supersedes both rings, and so ends the fork.
             failure = await self._decisions.decided(_next_after(other))
             if failure is not None and rings.chain.confirmed.position <= other.position:
                 return False
@@ -107,7 +105,7 @@ class RingForks:
         return True
 
     async def _keep_bucket_epochs(self, theirs: ClusterMetadata) -> bool:
-        """Nodes may have removed what the other ring has dropped, and hold writes in what it has made live."""
+        """Merge the bucket epochs of `theirs`, because nodes may already have dropped or written data under them."""
 
         def merged(present: ClusterMetadata) -> ClusterMetadata:
             ring = replace(present.ring, version=present.ring.version + 1)
@@ -128,7 +126,7 @@ class RingForks:
 
 
 def lost_settings(present: BucketTable, other: BucketTable) -> dict[bytes, dict[str, str]]:
-    """What `other` sets, and `present` does not: bucket → property → its text. Contradictions are reported."""
+    """Return the settings that `other` has and `present` lacks, as text by bucket and property. Logs contradictions."""
     lost: dict[bytes, dict[str, str]] = {}
     for bucket, settings in {DEFAULTS: other.defaults, **other.buckets}.items():
         ours = asdict(present.defaults if bucket == DEFAULTS else present.buckets.get(bucket, NOTHING_SET))

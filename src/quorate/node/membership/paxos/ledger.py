@@ -1,16 +1,10 @@
-"""The ledger: what a node must not forget about the ring, and the replies that wait until it is durable.
+"""The durable state of the ring's Paxos, and the replies that must wait for it.
 
-A vote that leaves before it is on the disk can be taken back by a crash, and then a version can be decided twice. So
-nobody here gets a reply to send; they get a `Held`, which gives out the state to save, and the reply only after that.
+If a vote left the node before it was on disk, a crash could undo it, and a version could be decided twice. So the Paxos
+classes return no bare replies. They return a `Held`, which releases the reply only after its state is saved.
 
-All of it is *one* value: the newest decided ring and the votes on what follows it. Saved apart, a crash between the
-two could leave the ring of an earlier version beside a vote that was already dropped for the later one.
-
-Invariants: the saved ring never goes back; a promise never goes back while the ring stays; `take` always gives the
-newest state, so that states written late cannot overwrite later ones.
-
-Rejected: a `save` callback (the disk's answer comes on a later turn of the loop, and the caller has to hold the reply
-anyway); handing out state and reply side by side with a comment.
+The newest ring and the votes on its successor are saved as one value, so a crash cannot separate them. The saved ring
+never goes back, and neither does a promise on the same ring.
 """
 
 from __future__ import annotations
@@ -27,28 +21,28 @@ T = TypeVar("T")
 
 
 class Memory(IntEnum):
-    """What a node knows of its own votes. It loses them with its disk, and must not vote as if it had given none."""
+    """How much a node remembers of its votes. One that has lost its disk must not vote as if it had cast none."""
 
     WHOLE = 0
     LOST = 1
-    """It may have voted on any ring; it votes on none, until a `RecoveryRound` has told where the cluster stands."""
+    """The node may have voted on any ring. It does not vote until a `RecoveryRound` has found the cluster's current
+    ring."""
     ABSTAINING = 2
-    """It may have voted on the ring it knows, and on none after that; it votes from the next ring on."""
+    """The node may have voted on the successor of its ring, but on nothing later. It votes again from the next ring
+    on."""
     RECOVERED = 3
-    """It votes. But a *forced* ring may be one that it knew before: unless that is ruled out, it is lost then."""
+    """The node votes again. On adopting a forced ring that it may have known before the loss, it becomes LOST again."""
     FOUNDING = 4
-    """It votes, since of all who vote on the ring it knows nobody remembers anything: their cluster was made just now.
-    Unless a ring comes that is not the next one: somebody remembers more, and it has lost its memory after all."""
+    """The node votes, because no voter remembers anything, so the cluster seems new. If a ring arrives that skips a
+    version, the cluster was not new, and the node becomes LOST."""
 
 
 class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The durable state. A store in which there is none makes one with `Memory.LOST`, unless the identity of its
-    member was made together with it: that one has never voted. A store that was set back to an earlier state has LOST
-    its memory as well; one that may have been is `doubted` until its peers know better
-    (`node.peers.known_incarnations`).
+    """What the ring's Paxos keeps on disk.
 
-    The last three fields are newer than the others: ledgers without them are read. `ring_voting_rights.py` has the
-    rules of `younger_from`.
+    An empty store starts with `Memory.LOST`, unless its member's identity is new too. A store that is an older copy of
+    itself is also LOST. One that only may be is `doubted` until its peers settle that
+    (`node.peers.known_incarnations`).
     """
 
     ring: RingValue
@@ -56,25 +50,26 @@ class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     promised: Ballot = NO_BALLOT
     accepted: Accepted | None = None
     younger_from: int = 0
-    """A version: what is forced upon that ring, or a later one, is younger than the loss of memory. 0: not known."""
+    """Any ring forced on top of this version, or a later one, was made after the loss of votes (`voting_rights`). 0 if
+    unknown."""
     doubted: bool = False
-    """This may be an older copy of the ledger: no votes meanwhile."""
+    """True if this may be an older copy of the ledger. The node then does not vote."""
     wiped: bool = False
-    """The store began empty in a cluster that was not new, and no member that knows the ring has answered since. Wiped
-    members prove nothing to each other, and one without others has nobody to ask: neither is a new cluster."""
+    """True if the store started empty in an existing cluster, and no member with data has answered yet. Wiped members
+    must not mistake themselves for a new cluster."""
 
 
 def forgotten(state: LedgerState) -> LedgerState:
-    """What a store goes by that holds an older state than it once had: no more than a wiped one that knows the ring.
+    """Return `state` for a store that is an older copy of itself: it keeps its ring and its promise, but no vote.
 
-    Its vote of then, too, is dropped. Where all members were set back, each would wait for the others' votes to be
-    settled, and none has one to settle them with.
+    If the old vote were kept and all members were restored, each would wait forever for the others' votes to be
+    settled.
     """
     return replace(state, memory=Memory.LOST, accepted=None, younger_from=0, doubted=False)
 
 
 class Ledger:
-    """`now` is what this node goes by; `durable` is what a crash would leave of it, at first what the disk holds."""
+    """Tracks the current state (`now`), and the state that would survive a crash (`durable`)."""
 
     __slots__ = ("_durable_serial", "_serial", "durable", "now")
 
@@ -85,7 +80,7 @@ class Ledger:
         self._durable_serial = 0
 
     def change(self, state: LedgerState) -> None:
-        """Go by `state` from now on."""
+        """Make `state` the current state. It is not durable yet."""
         before = self.now
         assert state.ring.position >= before.ring.position, "a decided ring is never forgotten"
         assert state.ring.position > before.ring.position or state.promised >= before.promised, "nor is a promise"
@@ -94,15 +89,15 @@ class Ledger:
             self._serial += 1
 
     def hold(self, reply: T) -> Held[T]:
-        """`reply` tells of the state as it is now: it may leave when that is durable."""
+        """Hold back `reply` until the current state is durable."""
         return Held(self, reply, self._serial)
 
     def free(self, reply: T) -> Held[T]:
-        """`reply` promises nothing that a crash could take back."""
+        """Wrap a `reply` that need not wait, because it promises nothing that a crash could undo."""
         return Held(self, reply, 0)
 
     def taken(self) -> tuple[LedgerState, int]:
-        """The newest state and its serial number."""
+        """Return the current state and its serial number."""
         return self.now, self._serial
 
     def is_durable(self, serial: int) -> bool:
@@ -115,10 +110,10 @@ class Ledger:
 
 
 class Held(Generic[T]):
-    """A reply that must not leave yet: `take` the state, make it durable, then ask for the reply with `saved`.
+    """A reply that must wait for the disk. Call `take`, make that state durable, and then get the reply from `saved`.
 
-    If saving fails, drop this, and the whole chain with it: the node no longer knows what it promised, and begins
-    again from what its disk holds.
+    If saving fails, the node no longer knows what it has promised. It must not vote again until it restarts from its
+    disk.
     """
 
     __slots__ = ("_ledger", "_reply", "_serial", "_state", "_taken_serial")
@@ -131,7 +126,10 @@ class Held(Generic[T]):
         self._taken_serial = 0
 
     def take(self) -> LedgerState | None:
-        """What must be durable (fsynced) before `saved` is called; None if nothing needs to be."""
+        """Return the state to sync before calling `saved`, or None if the reply's state is durable already.
+
+        This is always the newest state, so a late write cannot overwrite a newer one.
+        """
         if self._ledger.is_durable(self._serial):
             self._taken_serial = self._serial
             return None
@@ -139,7 +137,7 @@ class Held(Generic[T]):
         return self._state
 
     def saved(self) -> T:
-        """What `take` gave is durable: the reply."""
+        """Note that the state from `take` is durable, and return the reply."""
         assert self._taken_serial >= self._serial, "the state was not even taken, so it cannot have been saved"
         if self._state is not None:
             self._ledger.on_saved(self._state, self._taken_serial)

@@ -1,17 +1,14 @@
-"""The proposer: one attempt, under one ballot, to have a ring decided that follows `base`.
+"""The Paxos proposer: one attempt, under one ballot, to decide the successor of `base`.
 
-Prepare, until more than half of the base's voters have promised; then accept, with the value that was accepted under
-the highest ballot among them, or with our own if there is none; decided when more than half have assented. An attempt
-whose value was taken from another one decides *that* ring: the caller plans again upon it.
+It sends `Prepare` until a majority of the voters has promised. It then sends `Accept` with the value that those voters
+accepted under the highest ballot, or with its own if there is none. If another proposer's value is decided, the caller
+must plan its change again.
 
-An attempt that ends without a decision may still come to be decided, by a later one that meets its votes. So what the
-caller knows after it is: nothing, until a ring of that version is decided.
+An attempt that fails may still be completed by a later one that finds its votes. Its outcome is unknown until some ring
+of that version is decided.
 
-Invariants: only answers to this ballot, upon this base, from its voters, count, and each voter once. Nothing is sent
-before the proposer's own promise is durable (`RingChain.begin`), so a restart cannot use the ballot again.
-
-Rejected: giving up at the first refusal (one voter that promised a dead proposer would cost a round each time);
-sending again within an attempt (the next attempt does that, and its higher ballot moves on where this one stands).
+One refusal does not end an attempt, because a single voter that had promised a dead proposer would then cost a round
+every time. Lost messages are not resent: the next attempt does that.
 """
 
 from __future__ import annotations
@@ -41,41 +38,41 @@ from quorate.node.membership.paxos.protocol import (
 )
 
 CATCH_UPS_MAX: Final = 3
-"""Times that one attempt sends one voter the base ring."""
+"""The most times that one attempt sends the base ring to the same voter."""
 ATTEMPTS_MAX: Final = 24
-"""Attempts at one operator's command before it is given up: about a minute."""
+"""The most attempts for one change, which take about a minute in all."""
 ATTEMPT_TIMEOUT_MS: Final = 1_000.0
 BACKOFF_MIN_MS: Final = 20.0
 BACKOFF_MAX_MS: Final = 2_000.0
 
 Outgoing = tuple[int, Prepare | Accept]
-"""(member, message). One to the proposer's own node is handed to its own acceptor."""
+"""A message with its recipient. One for the proposer's own node goes directly to its acceptor."""
 
 
 class End(IntEnum):
     """How an attempt ended."""
 
     DECIDED = 0
-    """`ring` was decided, be it ours or not."""
+    """`Outcome.ring` was decided. It may be another proposer's value."""
     OUTBID = 1
-    """Too many voters promised a higher ballot, or abstain. Try again after a while, above `highest`."""
+    """Too many voters have promised a higher ballot, or abstain. Retry later, above `Outcome.highest`."""
     OUTDATED = 2
-    """`ring` is newer than the base: learn it, and plan again upon it."""
+    """`Outcome.ring` is newer than the base. Adopt it, and plan the change again."""
     LATE = 3
-    """Too few answered in time."""
+    """Too few voters answered in time."""
 
 
 class Outcome(msgspec.Struct, frozen=True):
     end: End
     highest: Ballot
-    """The highest ballot that the attempt heard of, its own included."""
+    """The highest ballot that the attempt has seen, including its own."""
     ring: RingValue | None = None
     abstaining: tuple[int, ...] = ()
-    """Voters that have lost the memory of their votes, if without them there was no majority."""
+    """The voters that refused because they have lost the record of their votes."""
 
 
 class Proposer:
-    """One attempt. `outcome` is None as long as it is under way."""
+    """One attempt to decide a ring. `outcome` is None while it is under way."""
 
     __slots__ = (
         "_abstaining",
@@ -91,30 +88,31 @@ class Proposer:
     )
 
     def __init__(self, base: RingValue, ballot: Ballot, value: RingValue, own: Accepted | None) -> None:
-        """`own` is what the proposer's own acceptor has accepted, told with its durable promise of `ballot`."""
+        """`own` is the vote of the proposer's own acceptor, which has already promised `ballot` durably."""
         assert ballot.member in base.voters and not succession_fault(base, value)
         self.base = base
         self.ballot = ballot
         self.value = value
-        """What is proposed; another one's value once a promise told of it."""
+        """The proposed ring. It is replaced if a promise reports an earlier vote."""
         self.outcome: Outcome | None = None
         self._promises: dict[int, Accepted | None] = {ballot.member: own}
         self._assents: list[int] | None = None
-        """None while promises are gathered."""
+        """The voters that have accepted `value`. None during phase 1."""
         self._refusals: list[int] = []
         self._abstaining: list[int] = []
         self._catch_ups: dict[int, int] = {}
         self._highest = ballot
 
     def start(self) -> list[Outgoing]:
-        """The first messages."""
+        """Return the first messages to send."""
         messages: list[Outgoing] = [
             (voter, self._question(None)) for voter in self.base.voters if voter != self.ballot.member
         ]
         return messages + self._promised()
 
     def on_reply(self, sender: int, reply: Reply) -> list[Outgoing]:
-        """What to send next; look at `outcome` after it. Late, foreign and repeated replies do nothing."""
+        """Handle a reply, and return the messages to send next. Late and repeated replies are ignored. Check `outcome`
+        afterwards."""
         if self.outcome is not None or sender not in self.base.voters or reply.ballot != self.ballot:
             return []
         if reply.base != self.base.id:
@@ -134,16 +132,16 @@ class Proposer:
 
     @property
     def proposing(self) -> bool:
-        """Was a value sent to the voters? Until then nothing can come of this attempt."""
+        """True once a value has been sent to the voters. Until then, the attempt cannot lead to a decision."""
         return self._assents is not None
 
     @property
     def counting(self) -> bool:
-        """Could a vote that was given until now still make it decided?"""
+        """True while this attempt could still use votes that have been cast to reach a decision."""
         return self._assents is not None and self.outcome is None
 
     def on_timeout(self) -> None:
-        """Time is up for this attempt."""
+        """End the attempt as LATE, unless it has ended already."""
         if self.outcome is None:
             self.outcome = Outcome(End.LATE, self._highest, abstaining=tuple(self._abstaining))
 
@@ -160,7 +158,7 @@ class Proposer:
         return Accept(self.base.id, self.ballot, self.value, catch_up)
 
     def _plausible(self, accepted: Accepted | None) -> bool:
-        """A vote that no acceptor can have given is not let into a ring."""
+        """False for a reported vote that no correct acceptor can have cast."""
         return accepted is None or (accepted.ballot < self.ballot and not succession_fault(self.base, accepted.value))
 
     def _on_refusal(self, sender: int, refusal: Refusal) -> list[Outgoing]:
@@ -188,7 +186,8 @@ class Proposer:
 
 
 def chosen(promises: dict[int, Accepted | None], own: RingValue) -> RingValue:
-    """What may be proposed after these promises: the value with the highest vote; `own` if there is no vote."""
+    """Return the value to propose: the one accepted under the highest ballot in `promises`, or `own` if none has a
+    vote."""
     highest = NO_BALLOT
     value = own
     for accepted in promises.values():
@@ -198,9 +197,9 @@ def chosen(promises: dict[int, Accepted | None], own: RingValue) -> RingValue:
 
 
 def retry_delay_ms(attempts: int, rng: Rng) -> float | None:
-    """How long to wait after so many failed attempts (from 1); None: give up, whether it was done is unknown.
+    """Return the delay after this many failed `attempts`, or None to give up.
 
-    Random over a span that doubles, so that of two proposers who outbid each other one soon has the time to finish.
+    The delay is random within a range that doubles, so that one of two competing proposers soon has time to finish.
     """
     if attempts >= ATTEMPTS_MAX:
         return None

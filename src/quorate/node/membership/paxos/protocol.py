@@ -1,32 +1,21 @@
-"""The ring by consensus: what its parts say to each other, and why there is at most one ring of each version.
+"""The messages of the ring's Paxos, and the rules that allow at most one ring of each version.
 
-The ring is a chain of versions. Each version is one decision of single-decree Paxos among the *voters* of the version
-before it; gossip and the announcement only spread what was decided. Dynamo let an administrator's change spread by
-gossip alone (DeCandia et al., SOSP 2007, §4.8.1), so two changes at once could meet as two histories; here the second
-one finds the first decided, is planned again upon it, and both happen.
+Each version is one instance of single-decree Paxos among the *voters* of the previous version, its *base*. The paper
+spreads changes by gossip alone (§4.8.1), so two concurrent changes can produce two histories. Here the second change
+finds the first one decided, and is planned again on top of it. There is no log and no leader, because rings change
+rarely and the newest one says everything.
 
-The parts, each pure, all of one node's on one `Ledger` (`ring_ledger.py`):
+To Paxos a ring is opaque bytes plus a list of voters. So an older release can vote on a ring and pass it on without
+losing fields that it does not know.
 
-- `Acceptor` (`ring_acceptor.py`) votes on what follows the newest ring it knows, and on nothing else.
-- `Proposer` (`ring_proposer.py`) is one attempt to have a ring decided; it ends decided, outbid, outdated or late.
-- `RingChain` (`ring_chain.py`) knows the newest decided ring, adopts newer ones, hands them to who lacks them.
-- `RecoveryRound` (`ring_voter_recovery.py`) lets a node that lost its votes vote again, and not too early; what
-  it has got back is worth at the next ring what `ring_voting_rights.py` says.
+Invariants, for each base (identified by position and digest):
+- A ballot belongs to one attempt of one member, which starts with that member's own durable promise.
+- A vote is synced to disk before it leaves the node, and is kept until a newer ring is durable.
+- A decision needs a majority of the base's voters. Any two majorities overlap, so a later proposer finds the decided
+  ring and proposes it again.
 
-To Paxos a ring is opaque: `RingValue` carries who may vote on the next one beside the bytes of the ring itself, and
-those bytes are passed on as they came. So the ring may grow fields, and a node of an older version that votes on a
-ring, or hands it on, does not make another ring of it by decoding and encoding it.
-
-Invariants, for each base ring (named by position *and* digest, so that forced rings of equal position cannot mix):
-- A ballot belongs to one attempt of one member: the attempt begins with that member's own durable promise.
-- A vote leaves a node after it is durable (fsynced, not merely written), and is kept until a newer ring is.
-- Only votes on the same base count, of its voters, more than half of them. Hence two majorities share a voter, and
-  whoever proposes after a decision meets it and proposes it again.
-
-Outside this: `force`, by which an operator replaces a lost majority. It counts up `forced`, which outranks versions.
-
-Rejected: a log (Raft, Multi-Paxos): membership changes a few times a day, a leader's lease costs more than it saves,
-and the newest ring says all, so nobody needs the ones before it. Two-phase commit: it waits for the dead.
+The exception is `quorate force`, with which an operator replaces a lost majority. It increments `forced`, which
+outranks the version.
 """
 
 from __future__ import annotations
@@ -44,10 +33,10 @@ from quorate.base.ranges import NUMBER_MAX, Count, Hash, Number, Small, Text
 from quorate.net.messages import PeerMessage
 
 RING_BYTES_MAX: Final = 4 * MIB
-"""Of an encoded ring. 1,024 members and 16,384 partitions, before and after, take well under one."""
+"""The largest encoded ring. A plan with 1,024 members and 16,384 partitions takes well under 1 MiB."""
 ROUND_MAX: Final = 2**40
-"""A round beyond this is no round that counting leads to. A member that was made to promise it takes part in nothing
-upon that ring; the others do not follow it there, and decide without it."""
+"""The highest valid round. No proposer counts this far, so one that hears of such a promise ignores it, and tries to
+reach a majority without that voter."""
 
 assert 3 * RING_BYTES_MAX < FRAME_BYTES_MAX
 
@@ -57,7 +46,7 @@ class _Value(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class RingId(_Value, frozen=True):
-    """One decided ring. Two with equal position and unequal digest are a *fork*, which should not be."""
+    """Identifies a decided ring. Two rings with the same position and different digests are a *fork*."""
 
     forced: Count
     version: Count
@@ -65,18 +54,18 @@ class RingId(_Value, frozen=True):
 
     @property
     def position(self) -> tuple[int, int]:
-        """What orders rings: how often the cluster was forced, then the version."""
+        """Orders rings: the number of forced changes so far, then the version."""
         return (self.forced, self.version)
 
 
 class RingValue(_Value, frozen=True):
-    """A ring as consensus sees it. `body` is the encoded ring; the members named in `voters` decide the next one."""
+    """A ring as Paxos sees it. `body` is the encoded `ClusterMetadata`, and `voters` decide the next ring."""
 
     cluster_id: Text
     forced: Count
     version: Count
     voters: Annotated[tuple[Number, ...], Meta(max_length=MEMBERS_MAX)]
-    """Members' numbers, ascending."""
+    """The member numbers of the voters, ascending."""
     body: Annotated[bytes, Meta(max_length=RING_BYTES_MAX)]
 
     @property
@@ -89,28 +78,28 @@ class RingValue(_Value, frozen=True):
 
 
 class Ballot(_Value, frozen=True, order=True):
-    """Names one attempt, and orders attempts: by round, then by the number of the member that makes it."""
+    """Identifies one attempt. Ballots are ordered by round, and then by the proposer's member number."""
 
     round: Count
     member: Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 
 
 NO_BALLOT: Final = Ballot(0, 0)
-"""Below every ballot."""
+"""A ballot that is lower than every real one."""
 
 
 class Accepted(_Value, frozen=True):
-    """A vote for `value`, given in the attempt `ballot`."""
+    """A vote for `value`, cast in the attempt `ballot`."""
 
     ballot: Ballot
     value: RingValue
 
 
 class Prepare(PeerMessage, frozen=True, tag=30):
-    """Promise to take part in nothing below `ballot`, and tell what you accepted so far.
+    """Phase 1: asks a voter to promise to ignore ballots below `ballot`, and to report the vote that it has cast so
+    far.
 
-    `catch_up` is the ring `base` itself, for a voter that said it was behind: then one message brings both, and no
-    reordering can part them.
+    `catch_up` carries the base ring itself, for a voter that has answered that it lacks it.
     """
 
     base: RingId
@@ -119,7 +108,7 @@ class Prepare(PeerMessage, frozen=True, tag=30):
 
 
 class Accept(PeerMessage, frozen=True, tag=31):
-    """Vote for `value` as what follows `base`."""
+    """Phase 2: asks a voter to vote for `value` as the successor of `base`."""
 
     base: RingId
     ballot: Ballot
@@ -134,25 +123,25 @@ class Promise(PeerMessage, frozen=True, tag=32):
 
 
 class Assent(PeerMessage, frozen=True, tag=33):
-    """The vote that was asked for, durable."""
+    """Confirms that the vote requested by an `Accept` is durable."""
 
     base: RingId
     ballot: Ballot
 
 
 class Reason(IntEnum):
-    """Why a voter does not vote."""
+    """The reason why a voter refuses a `Prepare` or an `Accept`."""
 
     OUTBID = 0
-    """It promised `promised`, which is higher."""
+    """The voter has promised a higher ballot, given in `promised`."""
     BEHIND = 1
-    """It does not know the base ring yet."""
+    """The voter does not know the base ring yet."""
     OUTDATED = 2
-    """It knows a ring that is newer than the base: `ring`."""
+    """The voter knows a ring that is newer than the base, given in `ring`."""
     ABSTAINS = 3
-    """It has no vote on this base, or may have forgotten one."""
+    """The node is not a voter of this base, or may have forgotten a vote on it."""
     FORKED = 4
-    """It knows another ring of the same position (`node.membership.paxos.forks`)."""
+    """The voter knows a different ring with the base's position (see `forks`)."""
 
 
 class Refusal(PeerMessage, frozen=True, tag=34):
@@ -164,16 +153,15 @@ class Refusal(PeerMessage, frozen=True, tag=34):
 
 
 class Announcement(PeerMessage, frozen=True, tag=35):
-    """`ring` was decided (or forced)."""
+    """Reports that `ring` has been decided or forced."""
 
     ring: RingValue
 
 
 class RecoveryQuestion(PeerMessage, frozen=True, tag=36):
-    """Asked by a voter that lost its memory: could anything that follows `base` have been decided?
+    """Sent by a voter that has lost its votes, to find out whether a successor of `base` may have been decided.
 
-    `nonce` is fresh for each recovery: an answer to an earlier incarnation's question proves nothing about the next
-    one.
+    `nonce` is fresh for each round, because an answer given before a later loss proves nothing.
     """
 
     base: RingId
@@ -184,37 +172,37 @@ class RecoveryAnswer(PeerMessage, frozen=True, tag=37):
     base: RingId
     nonce: Hash
     blank: bool
-    """The answerer stands at `base`, remembers all its votes on it, also of incarnations before, and accepted
-    nothing."""
+    """True if the sender's ring is `base`, it has lost none of its votes, and it has accepted no successor."""
     ring: RingValue | None = None
-    """The newest ring the answerer knows, if it is newer than `base`."""
+    """The sender's ring, if it is newer than `base`."""
     quiet: bool = False
-    """The answerer stands at `base`, knows of nothing that it accepted, and is not counting votes."""
+    """True if the sender's ring is `base`, it knows of no vote of its own, and it is not counting votes as a
+    proposer."""
     lost: bool = False
-    """It remembers no incarnation before this one: its memory is LOST, or FOUNDING."""
+    """True if the sender remembers no earlier votes itself: its memory is LOST or FOUNDING."""
     promised: Ballot = NO_BALLOT
-    """The highest ballot that the answerer took part in, upon `base`: not to be used again."""
+    """The highest ballot that the sender has promised on `base`. The recovering voter must not use it again."""
 
 
 class RingAsk(PeerMessage, frozen=True, tag=38):
-    """Send me your ring (an `Announcement`) if it is newer than this one, or another one of the same version."""
+    """Asks for an `Announcement` of the receiver's ring, if that is newer than this one or a fork of it."""
 
     forced: Count
     version: Count
     digest: Hash = 0
-    """0: an earlier release asks."""
+    """The digest of the sender's ring. Older releases send 0."""
 
 
 Reply = Promise | Assent | Refusal
 
 
 def majority(voters: Sequence[int]) -> int:
-    """How many of these are more than half."""
+    """Return the size of a majority of `voters`."""
     return len(voters) // 2 + 1
 
 
 def value_fault(value: RingValue) -> str:
-    """What is wrong with a ring value that came from elsewhere; empty if nothing is."""
+    """Return the reason why a ring from a peer is invalid, or "" if it is valid."""
     if len(value.body) > RING_BYTES_MAX:
         return f"the ring has {len(value.body)} bytes, more than the {RING_BYTES_MAX} that one may have"
     if not 1 <= len(value.voters) <= MEMBERS_MAX:
@@ -227,7 +215,7 @@ def value_fault(value: RingValue) -> str:
 
 
 def succession_fault(base: RingValue, value: RingValue) -> str:
-    """Why `value` cannot be what the voters of `base` decide; empty if it can."""
+    """Return the reason why `value` cannot be the successor of `base`, or "" if it can."""
     if value.cluster_id != base.cluster_id:
         return f"the ring is of the cluster {value.cluster_id}, and this one is {base.cluster_id}"
     if value.position != (base.forced, base.version + 1):

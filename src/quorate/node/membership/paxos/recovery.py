@@ -1,46 +1,26 @@
-"""Voter recovery: how a voter that lost its disk comes to vote again.
+"""The rules by which a voter that has lost its disk may vote again.
 
-A wiped voter may have voted on any ring and does not know it; if it voted once more as if it never had, two
-majorities could share nobody who remembers, and a version could be decided twice. It must abstain on every ring that
-it may have voted on, and the newest of those is not simply the first one it hears of: that may come from a peer which
-lags behind by versions.
+Such a voter may have voted on any ring. If it voted again, two majorities could overlap only in it, and a version could
+be decided twice. The first ring that it hears of proves nothing, because that peer may lag. So it repeatedly asks the
+other voters of its ring B. There are n voters, and four outcomes:
 
-So it asks the other voters of the ring it knows, B, and asks again until it knows enough. Four things can come of it.
+- A voter is ahead, and sends its ring. The round starts again from there.
+- ABSTAINING: ⌈n/2⌉ others are *blank*: they are at B, remember their votes, and have accepted nothing. Had B's
+  successor been decided before the loss, at least ⌊n/2⌋ others would have accepted it, including a blank one. So the
+  asker has voted on nothing beyond B's successor. It abstains there, and votes from the next ring on.
+- RECOVERED: in addition, all others are *quiet*: they are at B, know of no vote, and are not counting votes. The asker
+  may then vote on B's successor, above every ballot that they report. A forgotten vote is harmless, because no proposer
+  is counting it. A forgotten promise is covered by the reported ballots. No ballot is reused, because a blank voter
+  must have promised any that reached phase 2. Without this rule, the node would have no vote until the ring next
+  changes.
+- FOUNDING: all others are quiet, and are LOST or FOUNDING themselves. This is how a new cluster starts. FOUNDING does
+  not count as blank, or one half of a new cluster would make the other half abstain.
 
-*Somebody is ahead*: it answers with its ring, and the question is put again there.
+An empty store that starts from a cluster file that has been used before is *wiped*: the cluster may have grown since.
+It gives no answers, and recovers only after a member with data has answered.
 
-*ABSTAINING*, when ⌈n/2⌉ others are blank: they stand at B, remember, and accepted nothing. Had the ring after B been
-decided before the loss, more than half of B's voters would have accepted it; without the asker that is ⌊n/2⌋ at least,
-and one of the blank ones would be among them. So the asker cannot have voted on anything after B: it abstains on B,
-and votes from the next ring on.
-
-*RECOVERED*, when, besides, *all* others are quiet: they stand at B, know of nothing accepted, and count no votes. Then
-it may vote on B itself, above all ballots that they tell of. What it may have forgotten is harmless: a vote counts only
-with the proposer whose attempt it was, and nobody is counting (who begins to count later, counts votes that are given
-later); a promise matters to an attempt that was begun, and whoever began one has told of a ballot that is as high. Nor
-is a ballot used for the second time: to get to counting, the former incarnation was promised it by one of the blank
-ones. Without this a node that lost its disk would have no vote until the ring changes next, which may be in a year, and
-a second loss would be a lost majority.
-
-*FOUNDING*, when all others are quiet and none remembers an incarnation before: they are LOST like the asker, or have
-become FOUNDING in this way. That is how a new cluster begins, of which no member can know that it has never voted. A
-lone voter has nobody to ask. It may have been one of many once, and be told so later: a ring that is not the next one
-takes a FOUNDING member's memory away again. (FOUNDING is not blank: half of a new cluster would make the other half
-abstain.)
-
-A cluster is new only if its founding file is. Whoever begins empty by a file that was used before is *wiped*
-(`LedgerState.wiped`): the cluster may have grown since, and its data may be on members that the file does not know. It
-answers nothing, and takes part in all this only when a member has answered that is not wiped itself.
-
-Where *all* others stood at B, that is worth something even to one who stays LOST: a ring that is forced upon B is
-younger than its loss (`ring_voting_rights.py`).
-
-Whoever accepted something keeps the asker waiting until the ring after B is decided. Where too few others are left to
-tell (two, of which the other has accepted; three, of which two were wiped and one remembers), the votes are lost like
-any lost majority's, and only an operator's force helps.
-
-Rejected: to abstain until the next ring that one hears of, without asking (the peer that told may have lagged). A
-guess from what others promised (proposers' ballots are lost with their disks as well).
+If too few voters remember, the majority is lost, and only `quorate force` helps. Knowing that all others were quiet at
+B still matters then (`voting_rights`).
 """
 
 from __future__ import annotations
@@ -61,23 +41,24 @@ NONCE_BYTES: Final = 8
 
 
 class RecoveryRound:
-    """One round of asking, upon the ring `base`. Put the questions again until there is a `memory`, or a newer ring."""
+    """Collects the answers to one recovery question about the ring `base`, until they yield a `memory` or a `newer`
+    ring."""
 
     __slots__ = ("_blank", "_lost", "_others", "_question", "_quiet", "base", "newer", "number", "promised")
 
     def __init__(self, number: int, base: RingValue, nonce: int) -> None:
-        """`nonce`: `NONCE_BYTES` random bytes as an integer, never used before."""
+        """`nonce` is a fresh random integer of `NONCE_BYTES`."""
         self.number = number
         self.base = base
         self.newer: RingValue | None = None
-        """The newest ring that an answer told of: learn it, and begin again upon it."""
+        """The newest ring in any answer. The caller must adopt it, and start a new round."""
         self._others = [voter for voter in base.voters if voter != number]
         self._question = RecoveryQuestion(base.id, nonce)
         self._blank: list[int] = []
         self._quiet: list[int] = []
         self._lost: list[int] = []
         self.promised = NO_BALLOT
-        """The highest ballot that anybody took part in upon `base`."""
+        """The highest ballot that any voter has promised on `base`."""
 
     def questions(self) -> list[tuple[int, RecoveryQuestion]]:
         return [(voter, self._question) for voter in self._others]
@@ -101,13 +82,13 @@ class RecoveryRound:
 
     @property
     def done(self) -> bool:
-        """It is certain that this node voted on nothing after `base`."""
+        """True if it is certain that no successor of `base` was decided before this node lost its votes."""
         count = len(self.base.voters)
         return len(self._blank) >= count - count // 2
 
     @property
     def memory(self) -> Memory | None:
-        """What this node may go by (see the module's text); None: it has to go on asking."""
+        """The state of memory that the answers justify (see the module), or None if they do not suffice yet."""
         if self.done:
             return Memory.RECOVERED if self.all_stand else Memory.ABSTAINING
         nothing_to_remember = self.all_stand and len(self._lost) == len(self._others)
@@ -115,20 +96,20 @@ class RecoveryRound:
 
     @property
     def brings_something(self) -> bool:
-        """A memory, or that of a forced ring it will be known to be younger than the loss."""
+        """True if the round has a result to store: a `memory`, or at least that all other voters were quiet."""
         return self.memory is not None or self.all_stand
 
     @property
     def reminds(self) -> bool:
-        """Has anybody answered that is not wiped?"""
+        """True if a voter that is not wiped has answered."""
         return bool(self._blank or self._quiet or self._lost)
 
     @property
     def heard(self) -> int:
-        """How many other voters stand where this node stands, and know of nothing that was accepted."""
+        """The number of other voters that are at `base` and know of no vote."""
         return len({*self._blank, *self._quiet})
 
     @property
     def all_stand(self) -> bool:
-        """All other voters stood at `base` after the loss, and knew of nothing that was accepted."""
+        """True if all other voters were at `base` after the loss, and knew of no vote."""
         return len(self._quiet) == len(self._others)

@@ -1,16 +1,14 @@
-"""Voter recovery: how a store that lost its disk learns how the cluster stands, before it answers anything.
+"""Runs the rounds of `recovery` for a node that has lost its disk, and answers those of other nodes.
 
-Its member may have confirmed a ring, and may have voted, in an incarnation that it knows nothing of; acting by an older
-ring would break what others build on that (`node.membership.plans.advance`, rule F). So it asks all voters of the ring
-it knows; who is ahead sends the newer one, and the questions are put again there (`node.membership.paxos.recovery`).
+Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring would break
+`plans.advance`, so it serves only after it has found the current one.
 
-It serves as soon as it is certain. If some voters stay out of reach for `PATIENCE_MS`, a majority (itself included)
-that stands where it stands is enough to serve, though not to vote: a write must not be refused because one disk was
-lost while another node is down. The risk: a ring that this member decided with one that is now unreachable stays
-unknown until that one returns, and reads of that ring may miss writes that were acknowledged in between.
+If some voters stay unreachable for `PATIENCE_MS`, a majority at the same ring is enough to serve, though not to vote.
+Otherwise one lost disk and one node down would block writes. The risk: a ring that this member decided together with an
+unreachable one stays unknown until that one returns, and reads under it may miss writes acknowledged in the meantime.
 
-A wiped store that knows only itself, or only others that were wiped, is no new cluster: there may be members that it
-does not know. It serves when one that remembers has connected, and says so until then.
+A wiped store that reaches only other wiped stores does not serve, because the data may be on members that it does not
+know.
 """
 
 from __future__ import annotations
@@ -31,14 +29,14 @@ log = logging.getLogger(__name__)
 
 ASK_INTERVAL_MS: Final = 250.0
 ROUNDS_HEARD_MAX: Final = 8
-"""Answers may be on their way for longer than until the next question: two seconds are far more than any takes."""
+"""Answers to this many recent rounds are still accepted, which covers two seconds."""
 PATIENCE_MS: Final = 5_000.0
 WARN_AFTER_MS: Final = 1_000.0
-"""Members that run connect sooner."""
+"""A wiped node logs a warning after this long without an answer. Running members connect sooner."""
 
 
 class VoterRecovery:
-    """Both sides: the wiped node's questions, and everybody's answers."""
+    """Asks recovery questions while this node has lost its votes, and answers those of other nodes."""
 
     def __init__(self, ports: Ports, view: NodeView, rings: CurrentRing) -> None:
         self._ports = ports
@@ -46,15 +44,15 @@ class VoterRecovery:
         self._rings = rings
         self._round: RecoveryRound | None = None
         self._rounds: dict[int, RecoveryRound] = {}
-        """The last ones, by their nonces."""
+        """The most recent rounds, by nonce."""
         self._began_ms = 0.0
         self._asking = False
         self._warned = False
 
     def start(self) -> None:
-        """Ask until the memory is whole enough to vote. Does nothing in a store that has lost nothing.
+        """Start asking the other voters, if this node has lost its votes.
 
-        To be called again with each newer ring: a forced one, or a gap, may be more than the memory reaches over.
+        Call this again for each newer ring, because a forced ring or a skipped version can make the node LOST again.
         """
         if not self._asking and self._rings.chain.is_recovering:
             self._asking = True
@@ -62,7 +60,7 @@ class VoterRecovery:
             self._ask()
 
     def on_connected(self) -> None:
-        """Somebody more can be asked."""
+        """Repeat the current question, because another member can now be reached."""
         if self._asking and self._round is not None:
             self._put(self._round)
 
@@ -73,11 +71,11 @@ class VoterRecovery:
             return
         self._ports.scheduler.call_later(ASK_INTERVAL_MS, self._ask)
         if chain.memory is Memory.ABSTAINING:
-            self._round = None  # Only if all are quiet at one time may it vote, and not if they are so by turns.
+            self._round = None  # All voters must be quiet in the same round, not one after the other.
         self._judge(self._ask_once())
 
     def _ask_once(self) -> RecoveryRound:
-        """Put the question upon the newest ring that this node knows."""
+        """Ask the voters of this node's newest ring, and return the round that collects their answers."""
         base = self._rings.chain.ring
         if self._round is None or self._round.base.id != base.id:
             nonce = int.from_bytes(self._ports.rng.token_bytes(NONCE_BYTES), "big") ^ self._ports.rng.below(1 << 62)
@@ -112,7 +110,7 @@ class VoterRecovery:
             self._judge(recovery)
 
     def _ask_anew(self) -> None:
-        """Beside the regular round: a newer ring was heard of."""
+        """Ask about a newly learned ring without waiting for the next interval."""
         if self._asking and self._round is None:
             self._ask_once()
 
