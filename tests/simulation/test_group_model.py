@@ -14,23 +14,22 @@ from quorate_testing.models.groups.search import KEYS, World, search
 
 SEEDS = {
     bugs.BreaksPromises: 6,
-    bugs.AdoptsLongestTail: 32,
-    bugs.ReadsWithoutRound: 5,
-    bugs.RepeatsWithoutSync: 7,
-    bugs.AppliesUnsynced: 9,
+    bugs.AdoptsLongestTail: 71,
+    bugs.ReadsWithoutRound: 3,
+    bugs.RepeatsWithoutSync: 122,
+    bugs.AppliesUnsynced: 17,
     bugs.RaisesFloorAlone: 0,
-    bugs.ReportsUnsyncedCheckpoint: 3,
-    bugs.IgnoresGaps: 3,
-    bugs.ComparesAcrossGap: 56,
-    bugs.TrustsLostTail: 2,
-    bugs.TrustsLostRecords: 28,
-    bugs.VotesUnderSameRing: 76,
-    bugs.ServesFormerGroup: 4,
+    bugs.ReportsUnsyncedCheckpoint: 0,
+    bugs.IgnoresGaps: 2,
+    bugs.TrustsLostTail: 28,
+    bugs.TrustsLostRecords: 13,
+    bugs.VotesUnderSameRing: 25,
+    bugs.ServesFormerGroup: 2,
     bugs.ServesBeforeClosing: 5,
-    bugs.RunsRepeats: 3,
-    bugs.RunsLateAttempts: 7,
-    bugs.ShowsOldProposals: 98,
-    bugs.ComparesBeforeUpgrade: 9,
+    bugs.RunsRepeats: 1,
+    bugs.RunsLateAttempts: 10,
+    bugs.ShowsOldProposals: 140,
+    bugs.ComparesBeforeUpgrade: 21,
 }
 """The first seed that catches each bug. A change of the model or the search moves them."""
 
@@ -53,8 +52,8 @@ class Scene(World):
         if not self.drops(receiver, message):
             super().send(sender, receiver, message)
 
-    def write(self):
-        self.nodes[0].on_request(self.begin(0, (0, 1), writes=True))
+    def write(self, leader=0):
+        self.nodes[leader].on_request(self.begin(leader, (0, 1), writes=True))
         self.deliver()
 
     def switch(self):
@@ -111,7 +110,30 @@ def a_comparison_outlasts_the_plan(scene):
     scene.fetch(3, [3])
 
 
+def a_floor_passes_during_a_comparison(scene):
+    """Node 3 compares with all peers that it needs, but then misses an entry before it counts its own storage."""
+    scene.switch()
+    scene.close()
+    scene.fetch(3, [0, 1, 4])
+    scene.fetch(4, range(6))
+    scene.isolated = {3}
+    scene.nodes[4].take_over(NEW)
+    scene.deliver()
+    scene.write(leader=4)
+    for _ in range(4):
+        for node in scene.nodes[4:]:
+            node.checkpoint(NEW)
+            node.sync()
+        scene.nodes[4].replicate(NEW)
+        scene.deliver()
+    scene.isolated = set()
+    scene.nodes[4].replicate(NEW)
+    scene.deliver()
+    scene.fetch(3, [3])
+
+
 SCENES = {
+    bugs.ComparesAcrossGap: a_floor_passes_during_a_comparison,
     bugs.ClosesEmptyTailEarly: an_undecided_entry_outlives_a_takeover,
     bugs.EndsPlanUnsynced: the_new_replicas_lose_power,
     bugs.ComparesAcrossRings: a_comparison_outlasts_the_plan,
@@ -149,7 +171,7 @@ def test_a_scene_fails_only_with_its_planted_bug(bug):
 @pytest.mark.extended
 def test_the_protocol_passes_the_seeds_of_the_planted_bugs():
     seen = sum((search(seed) for seed in sorted(set(SEEDS.values()))), Counter())
-    faults = {"power failures", "wiped disks", "aborts", "switches", "finished plans", "per-key proposals", "upgrades"}
+    faults = {"kills", "power failures", "wiped disks", "aborts", "finished plans", "per-key proposals", "upgrades"}
     assert faults <= seen.keys() and seen["replies"] > 300
 
 

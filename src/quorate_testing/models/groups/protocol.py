@@ -254,10 +254,14 @@ class Node:
         self.leading.clear()
         self.comparing.clear()
 
+    def crash(self) -> None:
+        """Lose the process and its memory, but no write: the operating system has them all."""
+        self.leading, self.durable, self.closed, self.comparing = {}, {}, set(), {}
+
     def restart(self, disk: Disk, ring: Ring) -> None:
         """Start after a power failure, or with an empty or restored disk, and abstain until `ring` has a successor."""
-        self.disks, self.forgot, self.durable, self.closed = [disk], ring.version, {}, set()
-        self.adopt(ring)
+        self.crash()
+        self.disks, self.ring, self.forgot = [disk], ring, ring.version
 
     def takes_part(self, version: int) -> bool:
         """True if the node serves groups under this ring version. Its forgotten promises are all of older ones."""
@@ -281,7 +285,10 @@ class Node:
     # --- takeover ---
 
     def take_over(self, group: Group) -> None:
-        """Try to lead a present or former group. Any replica may, even an incomplete one."""
+        """Try to lead a present or former group. Any replica may, even an incomplete one.
+
+        The node stores its own promise before a prepare leaves, so it never uses a term twice.
+        """
         if self.takes_part(self.ring.version):
             term = Term(self.ring.version, self.replica(group).promised.round + 1, self.number)
             self.leading[group] = Leadership(term)

@@ -70,6 +70,7 @@ class World:
             self.adopt: choice([3, 10, 10]),
             self.change_ring: choice([0, 0.5, 2]),
             self.isolate: choice([2, 6]),
+            self.kill: choice([0, 3]),
             self.lose_power: choice([0, 0.5, 1.5]),
             self.wipe: choice([0, 0, 0.7]),
         }
@@ -295,7 +296,12 @@ class World:
             if all(sum((one, at) in self.filled for at in one.replicas) >= one.majority for one in groups):
                 self.decide(self.ring._replace(former=()), "finished plans")
 
-    # --- lost writes ---
+    # --- failures ---
+
+    def kill(self, node: Node) -> None:
+        self.open.pop(node.number, None)
+        node.crash()
+        self.seen["kills"] += 1
 
     def lose_power(self, _: Node) -> None:
         """Cut the power of one node, several or all. Each keeps its synced writes, and perhaps some later ones."""

@@ -41,7 +41,8 @@ def test_commands_reply_and_write_as_they_do_alone(family: str) -> None:
     assert alone == together
 
 
-def test_a_script_that_is_stopped_leaves_no_edit() -> None:
+def test_a_script_that_is_stopped_leaves_no_edit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.api.resp.scripting.sandbox.LONG_SCRIPT_MS_MAX", 20)
     client = TransactionCluster().client(1)
     stopped = ["EVAL", "redis.call('LPOP', KEYS[1], 5) while true do end", 1, "b:k"]
     pushes = [["RPUSH", "b:k", at] for at in range(2 * ELEMENTS_MIN)]
