@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from quorate.base import steps
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.keys import Key, require_lasting_kind, require_writable
 from quorate.data.session import Failed, Operation, Session
@@ -28,7 +28,7 @@ from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import LOCK_SOURCE, LOCK_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.node.crdt.elements import COUNTER, assigned_again
-from quorate.node.pages.adoption import HAS_CHANGED, Adoption
+from quorate.node.pages.adoption import Adoption
 from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements
 
@@ -187,7 +187,7 @@ async def remove_large(
     try:
         await session.put(PutRequest(*source, changes=Adoption(seen=read.context.clock).changes()))
     except Failed as error:
-        if error.failure.message != HAS_CHANGED:
+        if error.failure.code is not Code.KEY_CHANGED:
             raise
         begin = 0
         while part := await elements(begin, begin + step):

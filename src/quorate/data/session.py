@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.errors import CallerError, WrongType
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.database import Database
@@ -31,8 +31,7 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
-from quorate.node.crdt.changes import NO_RESETS, REMOVE, writes_stream
-from quorate.node.pages.selections import BEING_SELECTED
+from quorate.node.crdt.changes import REMOVE, writes_stream
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
 from quorate.node.users.users import EVERYTHING, Account
@@ -207,7 +206,7 @@ class Session:
             answer = await steps.Wait(partial(send, request))
         if type(answer) is Failure:
             answer = await self._when_selected(send, request, answer)
-            if type(answer) is Failure and answer.kind == "caller" and answer.message == NO_RESETS:
+            if type(answer) is Failure and answer.code is Code.NO_OBSERVED_RESETS:
                 # The command chose this form of write before the bucket changed, so the client is not at fault.
                 answer = HAS_REGISTERS
         self.hold(-size)
@@ -238,7 +237,7 @@ class Session:
         """Retry a write for as long as its coordinator is still preparing the collection for it."""
         clock = self.database.clock
         ends_ms = self._ends_ms or clock.monotonic_ms() + (0 if request.timeout_ms else REQUEST_TIMEOUT_MAX_MS)
-        while isinstance(answer, Failure) and answer.message == BEING_SELECTED:
+        while isinstance(answer, Failure) and answer.code is Code.PREPARING:
             if clock.monotonic_ms() + answer.retry_after_ms >= ends_ms or not self.connected:
                 break
             await self.pause(answer.retry_after_ms)

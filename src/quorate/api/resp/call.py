@@ -13,11 +13,10 @@ from quorate.api.resp import replies
 from quorate.api.resp.command import Command, Handler
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import PendingReply
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.node.pages.selections import BEING_SELECTED
 from quorate.node.requests import PutRequest
 
 
@@ -81,7 +80,7 @@ def repeat_if_unprepared(
     pending: PendingReply, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
 ) -> None:
     """Handle the failure of a write that has no session. Retry it if its collection is only being prepared."""
-    if failure.message != BEING_SELECTED:
+    if failure.code is not Code.PREPARING:
         reply(failure)
         return
     session = session_for(pending)

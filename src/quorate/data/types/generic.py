@@ -8,6 +8,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Code
 from quorate.data import moves, paged_reads
 from quorate.data.built_trees import Copy, builder_to_copy
 from quorate.data.keys import Key, require_no_conflicts, require_streams
@@ -20,7 +21,7 @@ from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context
 from quorate.node.crdt.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, ONLY_IF_ABSENT, Change, new_string
 from quorate.node.crdt.elements import EXPIRY, LIST, STREAM, TYPE_NAMES, assigned_again
-from quorate.node.pages.adoption import HAS_CHANGED, Builder
+from quorate.node.pages.adoption import Builder
 from quorate.node.requests import PutRequest
 from quorate.node.users.users import EVERYTHING
 
@@ -96,7 +97,7 @@ async def _adopt(
     try:
         await session.put(PutRequest(*target, changes=copied.adoption(there.context.clock).changes() + ttl_change))
     except Failed as error:
-        if error.failure.message != HAS_CHANGED or not (await _before_write(session, target)).found:
+        if error.failure.code is not Code.KEY_CHANGED or not (await _before_write(session, target)).found:
             raise
         return False
     return True

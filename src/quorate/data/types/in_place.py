@@ -19,6 +19,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final, Protocol
 
+from quorate.base.failure import Code
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, ISOLATED_MS_MAX
 from quorate.data import built_trees, moves, paged_reads
 from quorate.data.keys import Key
@@ -41,8 +42,8 @@ from quorate.node.crdt.changes import (
     Change,
 )
 from quorate.node.crdt.elements import EXPIRY
-from quorate.node.leases.lease_table import LOCK_LAPSED, needs_lease
-from quorate.node.pages.adoption import HAS_CHANGED, Adoption
+from quorate.node.leases.lease_table import needs_lease
+from quorate.node.pages.adoption import Adoption
 from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements
 
@@ -123,9 +124,9 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
         try:
             return await moves.with_lock(session, target, attempt, ends_ms)
         except Failed as error:
-            if error.failure.message == LOCK_LAPSED:
+            if error.failure.code is Code.LOCK_EXPIRED:
                 last_read = None  # The write's condition was not tested.
-            elif error.failure.message != HAS_CHANGED:
+            elif error.failure.code is not Code.KEY_CHANGED:
                 raise
         attempts += 1
         if not session.connected or (attempts >= _ATTEMPTS_MIN and clock.monotonic_ms() >= ends_ms):
@@ -147,7 +148,7 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
         try:
             await session.put(PutRequest(*key, changes=adoption.changes()))
         except Failed as error:
-            if error.failure.message in (HAS_CHANGED, LOCK_LAPSED):
+            if error.failure.code in (Code.KEY_CHANGED, Code.LOCK_EXPIRED):
                 builder.discard(session.store.pages(*key).key, adoption)
             raise
         return size

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Set
 from functools import partial
 from typing import Final, TypeVar
 
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.limits import ELEMENTS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
@@ -21,7 +21,6 @@ from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import Outcome
 from quorate.node.crdt.changes import REMOVE, Change
 from quorate.node.pages.members import Members
-from quorate.node.store import TAKEN_BY_ANOTHER
 
 T = TypeVar("T")
 Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]
@@ -101,8 +100,8 @@ async def _remove(
     outcomes = await session.outcome(elements.change(session, key, [Change(REMOVE, name, ask) for name in names]))
     if left := taken.pop(key, frozenset()) - own:
         taken[key] = left
-    if outcomes == TAKEN_BY_ANOTHER and session.connected:
-        return []
     if isinstance(outcomes, Failure):
+        if outcomes.code is Code.TAKEN_BY_ANOTHER and session.connected:
+            return []
         raise Failed(outcomes)
     return [removed for removed in zip(names, outcomes, strict=True) if removed[1]]

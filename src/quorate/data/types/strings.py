@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Code
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
@@ -26,7 +27,7 @@ from quorate.dynamo.versions.record import Sibling
 from quorate.node.crdt.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF_PRESENT, KEEP, Change, patch
 from quorate.node.crdt.elements import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.node.requests import PutRequest
-from quorate.node.store import TAKEN_BY_ANOTHER, KeyStore
+from quorate.node.store import KeyStore
 
 _TAKES_MAX: Final = 10
 """How often GETDEL tries again after another client has taken the value first."""
@@ -123,7 +124,7 @@ async def exchange(
             result = await session.put(PutRequest(*key, changes=tuple(changes), condition=condition))
             break
         except Failed as error:
-            if error.failure != TAKEN_BY_ANOTHER or not left or not session.connected:
+            if error.failure.code is not Code.TAKEN_BY_ANOTHER or not left or not session.connected:
                 raise
     if result.before is not None:
         return _value(session, result.before)

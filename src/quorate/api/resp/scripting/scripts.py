@@ -10,18 +10,15 @@ it through another. The others compile it only when a client runs it.
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.scripting.sandbox import Commands, Invocation
+from quorate.api.resp.scripting.sandbox import Commands, Invocation, LuaSandbox
 from quorate.api.resp.scripting.source import check_size
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.data.failures import Failed
-
-if TYPE_CHECKING:
-    from quorate.api.resp.scripting.sandbox import LuaSandbox
 
 CHANNEL: Final = b"\0script"
 """The channel on which nodes publish new scripts. A client that publishes there only loads a script."""
@@ -132,14 +129,14 @@ class Scripts:
         self.long_runs.append(commands)
         try:
             await commands.pause()
-            sandbox = _new_sandbox()
+            sandbox = LuaSandbox()
             return _reply(sandbox, digest, *await sandbox.run_in_steps(sandbox.compile(body), invocation, commands))
         finally:
             self.long_runs.remove(commands)
 
     def _compiled(self, digest: bytes, body: bytes) -> Any:
         if self._sandbox is None or self._sandbox.spent:
-            self._sandbox = _new_sandbox()
+            self._sandbox = LuaSandbox()
             self._functions.clear()
         function = self._functions.get(digest)
         if function is None:
@@ -161,12 +158,6 @@ class Scripts:
 
 def _digest_of(body: bytes) -> bytes:
     return hashlib.sha1(body, usedforsecurity=False).hexdigest().encode()
-
-
-def _new_sandbox() -> LuaSandbox:
-    from quorate.api.resp.scripting.sandbox import LuaSandbox  # noqa: PLC0415 - most nodes run no scripts
-
-    return LuaSandbox()
 
 
 def _reply(sandbox: LuaSandbox, digest: bytes, done: bool, reply: bytes, line: int) -> bytes:
