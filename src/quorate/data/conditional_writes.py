@@ -14,7 +14,7 @@ from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.slices import stepped
-from quorate.data.transactions.runner import INTERLEAVED, atomically
+from quorate.data.transactions.runner import atomically
 from quorate.data.typed.typed_values import as_typed_put, is_typed
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
@@ -65,7 +65,7 @@ async def snapshot(session: Session, keys: Sequence[Key]) -> list[GetResult]:
 def _check(session: Session, keys: Sequence[Key]) -> None:
     if len(keys) > ISOLATED_KEYS_MAX:
         raise CallerError(f"a transaction uses at most {ISOLATED_KEYS_MAX} keys; this one has {len(keys)}")
-    require_no_conflicts(session.store, keys, "transactions need", INTERLEAVED)
+    require_no_conflicts(session.store, keys, "transactions need")
 
 
 async def _holds(inside: Session, condition: Condition) -> bool:

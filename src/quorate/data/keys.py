@@ -7,15 +7,16 @@ from collections.abc import Iterable
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import is_same_bucket_epoch
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
+from quorate.base.plain_text import operands
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
-from quorate.dynamo.ring.buckets import is_read_only, needs_serialised
+from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED
 from quorate.node.store import KeyStore
 
 Key = tuple[bytes, bytes]
 """A bucket and a key within it."""
-STREAMS_NEED = ("streams need", "their entries need one order on all nodes")
+STREAMS_NEED = "streams need"
 
 
 def check_element_name(size: int) -> None:
@@ -24,22 +25,26 @@ def check_element_name(size: int) -> None:
         raise CallerError(f"a field or member has at most {ELEMENT_NAME_BYTES_MAX} bytes; this one has {size}")
 
 
-def require_no_conflicts(store: KeyStore, keys: Iterable[Key], *why: str) -> None:
-    """Raise `CallerError` unless all keys are in `conflicts=none` buckets, or `Failed` if this node is not serving.
+def needs_no_conflicts(bucket: bytes, feature: str) -> CallerError:
+    """Return the error for a `feature`, such as "lists need", that an always-writable bucket refuses."""
+    return CallerError(
+        f"{feature} a conflicts=none bucket. Run `quorate bucket set {operands(bucket)} conflicts=none`, or start a "
+        "new cluster with --conflicts none"
+    )
 
-    `why` has the two parts of the message: the feature, such as "lists need", and the reason. The default is about
-    conditions.
-    """
+
+def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str = "conditions need", *_: str) -> None:
+    """Raise `CallerError` unless all keys are in `conflicts=none` buckets, or `Failed` if this node is not serving."""
     for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
         if not store.bucket_properties(bucket).serialised:
-            raise CallerError(needs_serialised(bucket, *why)) if store.serves else Failed(NOT_SERVING)
+            raise needs_no_conflicts(bucket, feature) if store.serves else Failed(NOT_SERVING)
 
 
 def require_streams(store: KeyStore, keys: Iterable[Key]) -> None:
     """Raise unless these keys can hold streams. `store` must be the node, not a transaction's workspace."""
     if not store.serves:
         raise Failed(NOT_SERVING)
-    require_no_conflicts(store, keys, *STREAMS_NEED)
+    require_no_conflicts(store, keys, STREAMS_NEED)
 
 
 def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:

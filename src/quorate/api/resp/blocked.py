@@ -35,7 +35,6 @@ from quorate.data.transactions.runner import atomically
 from quorate.data.waiting import POLL_MS, Line, Timer
 from quorate.dynamo.versions.record_types import Context
 
-_WHY: Final = "two clients could get the same element"
 _ENDED: Final = Failure("caller", "the client has left")
 _AGAIN: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
 _YIELD_MS: Final = 50
@@ -383,7 +382,7 @@ def blocking(
         if not call.store.serves:
             raise Failed(NOT_SERVING)
         request = parse(call, given)
-        require_no_conflicts(call.store, [*request.keys, *request.other_keys], f"{name.upper()} needs", _WHY)
+        require_no_conflicts(call.store, [*request.keys, *request.other_keys], f"{name.upper()} needs")
         return request
 
     async def without_waiting(call: Call, request: Request) -> bytes:

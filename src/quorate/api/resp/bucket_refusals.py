@@ -17,14 +17,13 @@ from quorate.api.resp.rights import SOURCES
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.keys import STREAMS_NEED, Key, require_no_conflicts, require_writable
-from quorate.data.transactions.runner import INTERLEAVED
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.data.types.bitmaps import BITS_NEED
 from quorate.data.types.lists import LISTS_NEED
 from quorate.node.crdt.elements import LIST, STREAM
 from quorate.node.store import KeyStore
 
-_GROUPS: Final = {"list": LISTS_NEED, "stream": STREAMS_NEED, "scripting": ("scripts need", INTERLEAVED)}
+_GROUPS: Final = {"list": LISTS_NEED, "stream": STREAMS_NEED, "scripting": "scripts need"}
 """All commands of these groups need `conflicts=none`."""
 _ORDERED_TYPES: Final = {MEDIA_TYPES[LIST].encode(): LISTS_NEED, MEDIA_TYPES[STREAM].encode(): STREAMS_NEED}
 
@@ -57,23 +56,23 @@ def check_queued(store: KeyStore, command: Command, arguments: list[bytes], data
     except CallerError:
         return  # As in Redis, a command with bad arguments is queued, and fails when it runs.
     if need := _need_of(command, arguments, keys):
-        require_no_conflicts(store, need[0], *need[1])
+        require_no_conflicts(store, *need)
     if _writes(command, arguments):
         del keys[SOURCES.get(command.name, slice(0))]
         require_writable(store, keys)
 
 
-def _need_of(command: Command, arguments: list[bytes], keys: list[Key]) -> tuple[list[Key], tuple[str, ...]] | None:
-    """The keys that need a `conflicts=none` bucket, and the reason as `require_no_conflicts` takes it."""
+def _need_of(command: Command, arguments: list[bytes], keys: list[Key]) -> tuple[list[Key], str] | None:
+    """Return the keys that need a `conflicts=none` bucket, and the feature to name in the error."""
     name = command.name
     if command.group in _GROUPS:
         return keys, _GROUPS[command.group]
     if BLOCKING in command.flags:
-        return keys, (f"{name.upper()} needs", "two clients could get the same element")
+        return keys, f"{name.upper()} needs"
     if name in _HAS_CONDITION and _HAS_CONDITION[name](arguments):
-        return keys, ()
+        return keys, "conditions need"
     if name == "renamenx":
-        return keys[1:], ()
+        return keys[1:], "conditions need"
     if (
         name == "setbit"
         or (name == "bitfield" and _changes_bits(arguments))

@@ -21,12 +21,11 @@ from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import REGISTER_MAX, REGISTERS, estimate
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_MAX, KIB
 from quorate.base.steps import Divided, finished
-from quorate.data.keys import STREAMS_NEED, check_element_name
+from quorate.data.keys import STREAMS_NEED, check_element_name, needs_no_conflicts
 from quorate.data.ttls import expiry_after
 from quorate.data.typed import long_json
 from quorate.data.types.streams import documents as streams
 from quorate.dynamo.quorum.requests import Collection, GetResult
-from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Sibling
 from quorate.node.crdt.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
 from quorate.node.crdt.elements import (
@@ -143,10 +142,8 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
             "a typed value replaces all that the key holds: leave out the context, or change single members"
         )
     kind = _KINDS[request.content_type]
-    if kind == LIST and not serialised:
-        raise CallerError(needs_serialised(request.bucket, "lists need", "concurrent changes cannot be merged"))
-    if kind == STREAM and not serialised:
-        raise CallerError(needs_serialised(request.bucket, *STREAMS_NEED))
+    if kind in (LIST, STREAM) and not serialised:
+        raise needs_no_conflicts(request.bucket, "lists need" if kind == LIST else STREAMS_NEED)
     try:
         document = yield from long_json.decoded(request.value, ELEMENTS_MAX)
     except (ValueError, RecursionError) as error:

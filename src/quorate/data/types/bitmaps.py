@@ -19,7 +19,7 @@ from quorate.data.ttls import BUCKET
 from quorate.data.types import strings
 from quorate.node.requests import PutRequest
 
-BITS_NEED: Final = ("changes of bits need", "one client's bit could overwrite another's")
+BITS_NEED: Final = "changes of bits need"
 _CHUNK_BYTES: Final = 1 << 20
 """How many bytes are scanned between two pauses."""
 FIELDS_PER_STEP: Final = 1_024
@@ -102,7 +102,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
     most = session.database.value_bytes_max
     if size > most:
         raise CallerError(f"bit offset is not an integer or out of range: a value has at most {8 * most} bits")
-    require_no_conflicts(session.store, [key], *BITS_NEED)
+    require_no_conflicts(session.store, [key], BITS_NEED)
 
     async def change(inside: Session) -> list[int | None]:
         value = bytearray((await strings.get(inside, key) or b"").ljust(size, b"\0"))
@@ -154,7 +154,7 @@ async def combine(
     """Store the AND, OR or XOR of the sources, or the inverse of the only one if `operation` is None. Returns the
     size."""
     if target in sources:
-        require_no_conflicts(session.store, [target], *BITS_NEED)
+        require_no_conflicts(session.store, [target], BITS_NEED)
     # Only the parity of a repeated source matters, so each is applied once or twice.
     times = {key: 2 - count % 2 for key, count in Counter(sources).items()}
 

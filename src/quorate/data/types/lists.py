@@ -30,7 +30,7 @@ from quorate.node.pages.members import Members
 from quorate.node.requests import PutRequest
 
 T = TypeVar("T")
-LISTS_NEED: Final = ("lists need", "their elements need one order on all nodes")
+LISTS_NEED: Final = "lists need"
 
 _PLACES_PER_MS: Final = 1 << 16
 _SEARCHED_FIRST: Final = 32
@@ -207,7 +207,7 @@ async def move(session: Session, source: Key, target: Key, from_left: bool, to_l
 
 
 def require_order(session: Session, keys: Sequence[Key]) -> None:
-    require_no_conflicts(session.store, keys, *LISTS_NEED)
+    require_no_conflicts(session.store, keys, LISTS_NEED)
 
 
 async def _look(session: Session, key: Key, reader: Callable[[Members], T]) -> T:

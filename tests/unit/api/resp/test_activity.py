@@ -13,6 +13,7 @@ from quorate.node.reports.bucket_sizes import BucketSize, SizesPage, SizesReques
 from quorate.node.reports.command_log import ARGUMENTS_MAX, CommandLog
 from quorate.node.requests import PutRequest
 from tests.unit.api.resp.user_sessions import session_of
+from tests.unit.isolated_sessions import Clients
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
 
@@ -133,3 +134,11 @@ def test_any_node_finds_the_hot_and_large_keys_of_all() -> None:
         cluster.world.run(3_000)
         top = cluster.call(reports[asked].top)
     assert "key58" in [one.key for one in top.large_keys], "another replica takes over the search"
+
+
+def test_config_set_of_eviction_says_what_to_use_instead():
+    client = Clients().client()
+    for name, value in (("maxmemory", "100mb"), ("MAXMEMORY-POLICY", "allkeys-lru")):
+        refusal = client.call("CONFIG", "SET", name, value)
+        assert "TTL" in refusal and "no eviction" in refusal
+    assert client.call("CONFIG", "SET", "maxmemory", "0", "maxmemory-policy", "noeviction") == b"OK"

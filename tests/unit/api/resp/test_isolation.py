@@ -94,7 +94,7 @@ def test_a_transaction_counts_in_the_memory_of_its_client_while_it_runs() -> Non
 def test_watch_is_for_buckets_without_conflicts() -> None:
     client = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
     error = client.call("WATCH", "carts:k")
-    assert error.startswith("ERR WATCH needs a conflicts=none bucket, and 'carts'")
+    assert error.startswith("ERR WATCH needs a conflicts=none bucket. Run `quorate bucket set carts conflicts=none`")
     assert error.endswith("quorate bucket set carts conflicts=none")
     assert client.together(("MULTI",), ("SET", "k", 1), ("INCR", "k"), ("EXEC",))[-1] == [b"OK", 2]
 

@@ -27,6 +27,15 @@ _ENTRIES_MAX = 4_096
 
 
 _KEYSPACE_EVENTS: Final = "notify-keyspace-events"
+_NO_EVICTION: Final = "give keys or buckets a TTL instead. Data lives on disk, and there is no eviction"
+_ALWAYS_SAVED: Final = "use `quorate backup` for snapshots. Every write is already stored on disk"
+_FIXED: Final = {
+    "maxmemory": ("0", _NO_EVICTION),
+    "maxmemory-policy": ("noeviction", _NO_EVICTION),
+    "save": ("", _ALWAYS_SAVED),
+    "appendonly": ("no", _ALWAYS_SAVED),
+}
+"""Settings of Redis that have only one value here, each with the advice for a client that sets another."""
 _REFUSED = {name.decode().lower(): reason for name, reason in REASONS.items()}
 
 
@@ -105,19 +114,17 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
                 raise CallerError("keyspace events are sent for buckets that have a change feed: run `quorate feed on`")
             connection.reply(replies.OK)  # A change feed sends all its events, whichever classes the client asks for.
             return
-        change_settings(connection, {name.lower(): value for name, value in zip(texts[::2], texts[1::2], strict=True)})
+        changes = {name.lower(): value for name, value in zip(texts[::2], texts[1::2], strict=True)}
+        _change_settings(connection, _without_fixed(changes))
         connection.reply(replies.OK)
         return
     if action != b"GET" or not 3 <= len(arguments) <= 2 + _PATTERNS_MAX:
         raise CallerError("CONFIG takes GET pattern, or SET name value")
     known = {
         **{name.encode(): value.encode() for name, value in server.settings().items()},
-        **{name.encode(): b"%d" % value for name, value in log_settings(server.command_log).items()},
+        **{name.encode(): b"%d" % value for name, value in _log_settings(server.command_log).items()},
         _KEYSPACE_EVENTS.encode(): b"KEg$x" if server.store.indexes.feeds() else b"",
-        b"save": b"",
-        b"appendonly": b"no",
-        b"maxmemory": b"0",
-        b"maxmemory-policy": b"noeviction",
+        **{name.encode(): value.encode() for name, (value, _) in _FIXED.items()},
         b"databases": b"%d" % DATABASES,
         b"cluster-enabled": b"yes",
         b"maxclients": b"%d" % connection.server.connections_max,
@@ -126,6 +133,14 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
     }
     found = _config_matches(known, arguments[2:])
     connection.reply(replies.encode({name: known[name] for name in found}, connection.resp3))
+
+
+def _without_fixed(changes: dict[str, str]) -> dict[str, str]:
+    """Drop the changes that give a fixed setting the value that it has. Raises `CallerError` for another value."""
+    for name, (value, advice) in _FIXED.items():
+        if changes.pop(name, value).lower() != value:
+            raise CallerError(f"'{name}' cannot be set: {advice}")
+    return changes
 
 
 def _config_matches(names: Iterable[bytes], patterns: list[bytes]) -> list[bytes]:
@@ -164,15 +179,15 @@ def slowlog(connection: RespConnection, arguments: list[bytes]) -> None:
         raise CallerError("use SLOWLOG GET [count], SLOWLOG LEN or SLOWLOG RESET")
 
 
-def log_settings(log: CommandLog) -> dict[str, int]:
+def _log_settings(log: CommandLog) -> dict[str, int]:
     """Return the slow log's settings, for CONFIG GET."""
     return {_THRESHOLD: round(1000 * log.slow_ms), _LENGTH: log.entries_max}
 
 
-def change_settings(connection: RespConnection, changes: dict[str, str]) -> None:
+def _change_settings(connection: RespConnection, changes: dict[str, str]) -> None:
     """Apply CONFIG SET: change all the settings, or raise `CallerError` and change none."""
     log = connection.server.command_log
-    own = log_settings(log)
+    own = _log_settings(log)
     wanted = {name: changes.get(name, str(value)).encode() for name, value in own.items()}
     threshold_us = integer(wanted[_THRESHOLD], _THRESHOLD, -1, _NUMBER_MAX)
     length = integer(wanted[_LENGTH], _LENGTH, 0, ENTRIES_MAX)

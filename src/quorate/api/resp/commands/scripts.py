@@ -18,7 +18,6 @@ from quorate.api.resp.scripting.scripts import CHANNEL, ScriptIsLong, flags_of
 from quorate.base.errors import CallerError
 from quorate.data.keys import require_no_conflicts
 from quorate.data.transactions.lookahead import Lookahead
-from quorate.data.transactions.runner import INTERLEAVED
 
 _GROUP: Final = "scripting"
 _MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")
@@ -36,7 +35,7 @@ def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
             raise CallerError("Number of keys can't be greater than number of args")
         names, others = arguments[3 : 3 + count], arguments[3 + count :]
         keys = [call.key(name) for name in names]
-        require_no_conflicts(call.store, keys, "scripts need", INTERLEAVED)
+        require_no_conflicts(call.store, keys, "scripts need")
         digest = arguments[1].lower() if by_digest else await _load(call, arguments[1])
         source = scripts.body_of(digest) if by_digest else arguments[1]
         if source is None:
