@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.data.ttls import TTL_MS_MAX
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import SERIALISED, Clients
 
@@ -24,3 +25,23 @@ def test_the_expiry_is_the_given_time(defaults: BucketProperties) -> None:
                 assert client.call("PEXPIRETIME", "k") == expiry_ms, command
     client.call("SET", "k", "v", "PXAT", 1)
     assert client.call("EXISTS", "k") == 0
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SET k v EX 4294967295",
+        "SET k v PXAT 9000000000000000000",
+        "SET k v GET EXAT 253402300799",
+        "SETEX k 9999999999 v",
+        "PSETEX k 9000000000000000 v",
+        "EXPIRE k 9999999999",
+        "PEXPIREAT k 9223372036854775807",
+        "GETEX k EXAT 253402300799",
+    ],
+)
+def test_a_ttl_of_centuries_is_shortened_to_the_longest_one(line):
+    client = Clients(3).client()
+    client.call("SET", "k", "v")
+    assert client.call(*line.split()) in (b"OK", b"v", 1)
+    assert TTL_MS_MAX - 1_000 < client.call("PTTL", "k") <= TTL_MS_MAX

@@ -1,4 +1,7 @@
-"""Commands on TTLs: TTL, EXPIRE, PERSIST, GETEX and their variants."""
+"""Commands on TTLs: TTL, EXPIRE, PERSIST, GETEX and their variants.
+
+Programs use huge TTLs to mean "never", so a TTL above `TTL_MS_MAX` is shortened to that, and not refused.
+"""
 
 from __future__ import annotations
 
@@ -9,21 +12,18 @@ from quorate.api.arguments import Convert, integer, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
-from quorate.api.resp.options import flag, parse_options
+from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
 from quorate.base.errors import CallerError
 from quorate.data.ttls import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
 from quorate.data.types import expiry, strings
-from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.node.crdt.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 
 _GROUP: Final = "generic"
 _ABSENT: Final = -2
 _FOR_EVER: Final = -1
-_UNIX_MS_MAX: Final = 1 << 46
-"""Year 4199: a later expiry is a mistake in the unit."""
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
 
-_TTLS_MAX: Final = {b"EX": TTL_S_MAX, b"PX": TTL_MS_MAX, b"EXAT": _UNIX_MS_MAX // 1000, b"PXAT": _UNIX_MS_MAX}
+_UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 
 
 def invalid_time(command: bytes) -> str:
@@ -33,11 +33,11 @@ def invalid_time(command: bytes) -> str:
 
 def ttl_options(command: bytes) -> dict[bytes, Convert]:
     beyond = invalid_time(command)
-    return {name: integer_option(name.decode(), 1, most, beyond=beyond) for name, most in _TTLS_MAX.items()}
+    return {name: integer_option(name.decode(), 1, INTEGER_MAX // ms, beyond=beyond) for name, ms in _UNITS_MS.items()}
 
 
 _GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**ttl_options(b"getex"), b"PERSIST": flag}
-_EXCLUSIVE: Final = [*_TTLS_MAX, b"KEEPTTL", b"PERSIST"]
+_EXCLUSIVE: Final = [*_UNITS_MS, b"KEEPTTL", b"PERSIST"]
 
 
 def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
@@ -45,16 +45,16 @@ def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
     given = [name for name in _EXCLUSIVE if name in options]
     if len(given) > 1:
         raise CallerError(f"syntax error: options {given[0].decode()} and {given[1].decode()} exclude each other")
-    if not given or given[0] not in _TTLS_MAX:
+    if not given or given[0] not in _UNITS_MS:
         return NEVER if b"PERSIST" in options else BUCKET
-    amount_ms: int = options[given[0]] * (1000 if given[0].startswith(b"EX") else 1)
-    return ttl_until(amount_ms, now_ms) if given[0].endswith(b"AT") else amount_ms
+    amount_ms: int = options[given[0]] * _UNITS_MS[given[0]]
+    return ttl_until(amount_ms, now_ms) if given[0].endswith(b"AT") else min(amount_ms, TTL_MS_MAX)
 
 
-def expiry_of(options: dict[bytes, Any]) -> int:
+def expiry_of(options: dict[bytes, Any], now_ms: int) -> int:
     """Return the expiry in Unix milliseconds that EXAT or PXAT requests, or 0."""
     expiry_ms: int = options.get(b"PXAT", 0) or 1000 * options.get(b"EXAT", 0)
-    return expiry_ms
+    return min(expiry_ms, now_ms + TTL_MS_MAX)
 
 
 def _showing_ttl(shown: Callable[[int, int], int]) -> DataCommand:
@@ -70,7 +70,7 @@ def _showing_ttl(shown: Callable[[int, int], int]) -> DataCommand:
 
 
 def _expire(unit_ms: int, absolute: bool) -> DataCommand:
-    most = (_UNIX_MS_MAX if absolute else TTL_MS_MAX) // unit_ms
+    most = INTEGER_MAX // unit_ms
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         key, conditions = call.key(arguments[1]), _conditions(arguments[3:])
@@ -103,7 +103,7 @@ async def getex(call: Call, arguments: list[bytes]) -> bytes:
     ttl_ms, key = ttl_of(options, now_ms), call.key(arguments[1])
     if ttl_ms == BUCKET:
         return replies.optional(await strings.get(call, key), call.resp3)
-    expiry_ms = expiry_of(options) or expiry_after(ttl_ms, now_ms)
+    expiry_ms = expiry_of(options, now_ms) or expiry_after(ttl_ms, now_ms)
     return replies.optional(await expiry.get_and_change(call, key, expiry_ms), call.resp3)
 
 

@@ -16,7 +16,6 @@ from quorate.api.resp.options import INTEGER_MAX, flag, float_amount, integer_am
 from quorate.base.errors import CallerError
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import counters, generic, strings
-from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 
 _GROUP: Final = "string"
@@ -52,7 +51,8 @@ def _digest(value: bytes | None) -> bytes | None:
 async def set_(call: Call, arguments: list[bytes]) -> bytes:
     key = call.key(arguments[1])
     options = parse_options(arguments, 3, _SET_OPTIONS)
-    ttl_ms, expiry_ms = ttl_of(options, call.now_ms()), expiry_of(options)
+    now_ms = call.now_ms()
+    ttl_ms, expiry_ms = ttl_of(options, now_ms), expiry_of(options, now_ms)
     given = [name for name in (*_CONDITIONS, *_COMPARISONS) if name in options]
     if len(given) > 1:
         raise CallerError(f"syntax error: {given[0].decode()} and {given[1].decode()} exclude each other")
@@ -77,16 +77,13 @@ async def setnx(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await strings.put(call, call.key(arguments[1]), arguments[2], condition=IF_ABSENT))
 
 
-async def setex(call: Call, arguments: list[bytes]) -> bytes:
-    ttl_s = integer(arguments[2], "the TTL (seconds)", 1, TTL_S_MAX, beyond=invalid_time(b"setex"))
-    await strings.put(call, call.key(arguments[1]), arguments[3], 1000 * ttl_s)
-    return replies.OK
+def _setex(unit_ms: int, unit: str) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        ttl = integer(arguments[2], f"the TTL ({unit})", 1, INTEGER_MAX // unit_ms, beyond=invalid_time(arguments[0]))
+        await strings.put(call, call.key(arguments[1]), arguments[3], min(unit_ms * ttl, TTL_MS_MAX))
+        return replies.OK
 
-
-async def psetex(call: Call, arguments: list[bytes]) -> bytes:
-    ttl_ms = integer(arguments[2], "the TTL (ms)", 1, TTL_MS_MAX, beyond=invalid_time(b"psetex"))
-    await strings.put(call, call.key(arguments[1]), arguments[3], ttl_ms)
-    return replies.OK
+    return run
 
 
 async def mset(call: Call, arguments: list[bytes]) -> bytes:
@@ -167,8 +164,8 @@ COMMANDS = [
     on_key("set", set_, 3, ANY_NUMBER, "Set a key", WRITE, _GROUP).handled_by(plain.set_or(handler_of(set_))),
     on_key("setnx", setnx, 3, 3, "Set a key if it does not exist", WRITE, _GROUP),
     on_key("getset", getset, 3, 3, "Set a key and answer its old value", WRITE, _GROUP),
-    on_key("setex", setex, 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP),
-    on_key("psetex", psetex, 4, 4, "Set a key with a TTL in milliseconds", WRITE, _GROUP),
+    on_key("setex", _setex(1000, "seconds"), 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP),
+    on_key("psetex", _setex(1, "ms"), 4, 4, "Set a key with a TTL in milliseconds", WRITE, _GROUP),
     on_keys("mset", mset, 3, ANY_NUMBER, "Set several keys, each by itself", WRITE, _GROUP, (1, -1, 2)),
     on_keys("msetnx", msetnx, 3, ANY_NUMBER, "Set keys if none of them exists", WRITE, _GROUP, (1, -1, 2)),
     on_key("delex", delex, 2, 4, "Delete a key if its value is this one", WRITE, _GROUP),
