@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from random import Random
 from typing import Any
 
 import pytest
 
+from tests.oracle.comparisons import equal
 from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
-from tests.oracle.families.streams import but_for_times
+from tests.oracle.families.streams import but_for_times, without
 from tests.oracle.known import COMPARED, CONDITIONAL
 
 pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redis-server")]
@@ -37,3 +39,14 @@ def test_streams_reply_as_in_redis(connect: Connect, seeds: range) -> None:
         if mismatch is not None:
             shortest = shortened(mismatch, lambda episode: first_mismatch(episode, connect, compared))
             pytest.fail(f"seed {seed}: {shortest}", pytrace=False)
+
+
+@pytest.mark.parametrize("connect", ["none"], indirect=True)
+def test_the_progress_of_groups_is_as_in_redis_while_nothing_is_removed(connect: Connect) -> None:
+    lines = [line for line in _LINES if not re.search("XDEL|XSETID|MAXLEN|MINID|ENTRIESREAD", line.text)]
+    compared = {**COMPARED, b"XINFO": lambda redis, quorate: equal(without((), redis), without((), quorate))}
+    for seed in range(2):
+        random = Random(seed)
+        steps = [Step(random.choice(lines).draw(random)) for _ in range(3 * BATCHES)]
+        mismatch = first_mismatch(Episode(steps, 2 + seed, 10), connect, compared)
+        assert mismatch is None, str(mismatch)

@@ -76,21 +76,23 @@ WORDS = {
     "idle": one_of(0, 0, 1_000_000),
 }
 _OF_ONE_SERVER = (b"radix-tree-keys", b"radix-tree-nodes", b"idle", b"inactive", b"seen-time", b"active-time")
+_PROGRESS = (b"entries-read", b"lag")
+"""Redis 7.0 miscounts these after unread entries were removed. `test_streams.py` compares them in other histories."""
 
 
-def _without_times(reply: Any) -> Any:
+def without(names: tuple[bytes, ...], reply: Any) -> Any:
     if isinstance(reply, Typed) and isinstance(reply.content, list):
-        return Typed(reply.type, _without_times(reply.content))
+        return Typed(reply.type, without(names, reply.content))
     if not isinstance(reply, list):
         return reply
     if reply and isinstance(reply[0], bytes) and len(reply) in (3, 4) and isinstance(reply[-2], int):
         return [*reply[:-2], reply[-1]]  # A pending entry.
-    dropped = {at + step for at, part in enumerate(reply) if part in _OF_ONE_SERVER for step in (0, 1)}
-    return [_without_times(part) for at, part in enumerate(reply) if at not in dropped]
+    dropped = {at + step for at, part in enumerate(reply) if part in _OF_ONE_SERVER + names for step in (0, 1)}
+    return [without(names, part) for at, part in enumerate(reply) if at not in dropped]
 
 
 def but_for_times(redis: Any, quorate: Any) -> bool:
-    return equal(_without_times(redis), _without_times(quorate))
+    return equal(without(_PROGRESS, redis), without(_PROGRESS, quorate))
 
 
 COMPARED = {"XINFO": but_for_times, "XPENDING": but_for_times}

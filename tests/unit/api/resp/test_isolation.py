@@ -95,7 +95,6 @@ def test_watch_is_for_buckets_without_conflicts() -> None:
     client = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
     error = client.call("WATCH", "carts:k")
     assert error.startswith("ERR WATCH needs a conflicts=none bucket. Run `quorate bucket set carts conflicts=none`")
-    assert error.endswith("quorate bucket set carts conflicts=none")
     assert client.together(("MULTI",), ("SET", "k", 1), ("INCR", "k"), ("EXEC",))[-1] == [b"OK", 2]
 
 

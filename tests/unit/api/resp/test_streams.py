@@ -209,3 +209,16 @@ def test_xautoclaim_has_the_same_greatest_count_as_in_redis() -> None:
     claim = ("XAUTOCLAIM", "events", "group", "me", 0, 0, "COUNT")
     assert client.call(*claim, 2**59 - 1) == [b"0-0", [], []]
     assert client.call(*claim, 2**59).startswith("ERR COUNT must be > 0")
+
+
+def test_the_lag_of_a_group_does_not_count_trimmed_entries():
+    client = Clients().client()
+    client.together(*[("XADD", "s", "*", "n", number) for number in range(10)], ("XGROUP", "CREATE", "s", "g", 0))
+
+    def lag_after(*command):
+        client.call(*command)
+        (group,) = client.call("XINFO", "GROUPS", "s")
+        return group[group.index(b"lag") + 1]
+
+    read = ("XREADGROUP", "GROUP", "g", "c", "COUNT", 2, "STREAMS", "s", ">")
+    assert [lag_after(*one) for one in (read, ("XTRIM", "s", "MAXLEN", 3), read, read)] == [8, 3, 1, 0]

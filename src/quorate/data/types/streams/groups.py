@@ -38,14 +38,16 @@ class Progress:
 
     def lag(self, group: Group) -> int | None:
         """Return how many entries the group has not read, or None if that is unknown."""
-        if not self._head.added:
+        if not self._length:
             return 0
+        if group.last < self.first and not self._has_gap(0):
+            return self._length
         read = group.read if self._can_count(group.read, group.last) else self._added_until(group.last)
         return None if read == UNKNOWN else self._head.added - read
 
     def advanced(self, group: Group, entry_id: Id) -> Group:
         """Return the group's state after it has read its next entry, `entry_id`."""
-        counts = self._can_count(group.read, entry_id)
+        counts = group.last >= self.first and self._can_count(group.read, group.last)  # A trim may have overtaken it.
         return Group(entry_id, group.read + 1 if counts else self._added_until(entry_id))
 
     def _has_gap(self, since: Id) -> bool:
