@@ -4,20 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
+from functools import partial
+from itertools import chain
 from typing import Final, Generic, TypeVar
 
+from quorate.base.errors import CallerError
+from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_lasting_kind
-from quorate.data.session import Operation, Session
+from quorate.data.session import Operation, Session, size_of
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import elements, in_place
 from quorate.dynamo.quorum.requests import GetResult
+from quorate.node.pages import layout
+from quorate.node.pages.members import Members
 from quorate.storage.element_types import Elements
 
 V = TypeVar("V")
 ReadEarlier = Mapping[Key, list[Elements]]
 """The members of keys that have been read already, in chunks."""
 NONE_READ: Final[ReadEarlier] = {}
+
+
+_PROBE_COST: Final = 8
+"""Looking one member up costs about as much as reading this many in order."""
+_COUNTED_PER_STEP: Final = 256
+_KEYS_PER_STEP: Final = 8
+_TOO_LARGE: Final = f"the collections take more than {COMMAND_BYTES_MAX} bytes; name fewer"
 
 
 class Operator(Enum):
@@ -70,6 +83,8 @@ async def combined(
     fold = _Fold(operator, convert, aggregate)
     unread = [key for key in keys if key not in earlier]
     found = dict(zip(unread, await elements.get_all(session, unread, kinds), strict=True))
+    earlier = {**earlier, **await _probed(session, keys, found, operator)}
+    _check_size([one for key, one in found.items() if key not in earlier])
     for place, key in enumerate(keys):
         if fold.since_pause > slices.ITEMS_PER_STEP:
             await session.pause()
@@ -77,7 +92,7 @@ async def combined(
         fold.place, fold.since_pause = place, fold.since_pause + 1
         if place and operator is Operator.INTERSECTION:
             fold.unmatched, fold.result = fold.result, {}
-        if key in found:
+        if key not in earlier:
             await paged_reads.each_part(session, paged_reads.members_in(session, key, found[key]), fold.take)
         for part in earlier.get(key, ()):
             fold.take(part)
@@ -87,6 +102,56 @@ async def combined(
     await _drain(session, fold.result, items.extend)
     items.reverse()
     return items
+
+
+async def _probed(
+    session: Session, keys: Sequence[Key], found: dict[Key, GetResult], operator: Operator
+) -> ReadEarlier:
+    """Read from the large keys only those members that can affect the result.
+
+    These are the members of the smallest key in an intersection, and those of the first key in a difference.
+    """
+    if operator is Operator.UNION or not found:
+        return NONE_READ
+    small = keys[0] if operator is Operator.DIFFERENCE else min(found, key=lambda key: _count(found[key]))
+    if small not in found:
+        return NONE_READ
+    least = _PROBE_COST * _count(found[small])
+    large = [key for key, one in found.items() if paged_reads.size_in_pages(one) and _count(one) > least]
+    parts: dict[Key, list[Elements]] = {key: [] for key in large}
+    if not large:
+        return parts
+    parts[small], size_bytes = [], 0
+    await paged_reads.each_part(session, paged_reads.members_in(session, small, found[small]), parts[small].append)
+    for key in large:
+        members = paged_reads.members_in(session, key, found[key])
+        for part in parts[small]:
+            parts[key].append(await _also_in(session, found[key], members, part))
+            size_bytes += layout.size_of(parts[key][-1])
+            if size_bytes > COMMAND_BYTES_MAX:
+                raise CallerError(_TOO_LARGE)
+            await session.pause()
+    return parts
+
+
+async def _also_in(session: Session, found: GetResult, members: Members, part: Elements) -> Elements:
+    """Return the elements of a collection for the members in `part`, which may be of another type."""
+    kind = b"" if found.collection is None else found.collection.elements[0].name[:1]
+    names = [kind + name[1:] for name in dict.fromkeys([element.name for element in part])]
+    return tuple(chain.from_iterable(await elements.named_in(session, members, names)))
+
+
+def _count(found: GetResult) -> int:
+    """Estimate the number of members without reading a page."""
+    if found.collection is None:
+        return 0
+    stored = found.collection.elements
+    return layout.paged_in(stored[0]).count if found.collection.is_paged else len(stored)
+
+
+def _check_size(results: Sequence[GetResult]) -> None:
+    if sum([size_of(found) + paged_reads.size_in_pages(found) for found in results]) > COMMAND_BYTES_MAX:
+        raise CallerError(_TOO_LARGE)
 
 
 async def store(
@@ -110,6 +175,7 @@ async def store(
 
 
 async def _in_parts(session: Session, keys: Sequence[Key], results: Sequence[GetResult]) -> ReadEarlier:
+    _check_size(results)
     parts: dict[Key, list[Elements]] = {key: [] for key in keys}
     for key, found in zip(keys, results, strict=True):
         await paged_reads.each_part(session, paged_reads.members_in(session, key, found), parts[key].append)
@@ -192,6 +258,23 @@ async def of_names(
     return await slices.mapped(session, items, lambda part: [name for name, _ in part])
 
 
-async def count_common(session: Session, keys: Sequence[Key], kinds: bytes) -> int:
-    """Count the members that all these collections have."""
-    return sum(await slices.converted(session, await of_names(session, keys, kinds, Operator.INTERSECTION), len))
+async def count_common(session: Session, keys: Sequence[Key], kinds: bytes, limit: int) -> int:
+    """Count the members that all these collections have. It stops at `limit`, unless that is 0."""
+    found = dict(zip(keys, await elements.get_all(session, keys, kinds), strict=True))
+    members = {key: paged_reads.members_in(session, key, one) for key, one in found.items()}
+    small, *others = sorted(found, key=lambda key: _count(found[key]))
+    size, count = await paged_reads.fetching(session.store, partial(len, members[small])), 0
+    step = min(_COUNTED_PER_STEP, members[small].chunk_members())
+    for begin in range(0, size, step):
+        if begin:
+            await session.pause()
+        part = await paged_reads.fetching(session.store, partial(members[small].slice, begin, begin + step))
+        for place, key in enumerate(others, 1):
+            if part:
+                part = await _also_in(session, found[key], members[key], part)
+            if part and not place % _KEYS_PER_STEP:
+                await session.pause()
+        count += len({element.name for element in part})
+        if 0 < limit <= count:
+            return limit
+    return count

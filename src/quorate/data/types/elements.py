@@ -98,8 +98,6 @@ async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[G
         results[key] = found
 
     await many_keys.read_all(session, keys, take)
-    if total_bytes + sum(map(paged_reads.size_in_pages, results.values())) > COMMAND_BYTES_MAX:
-        raise CallerError(f"the collections take more than {COMMAND_BYTES_MAX} bytes; name fewer")
     for found in results.values():
         check_type(found, kinds)
     return [results[key] for key in keys]
@@ -122,6 +120,11 @@ async def named(
     if len(names) <= _LOOKUPS_PER_STEP:
         return await look(session, key, kind, lambda found: found.all_named(names), before_write)
     found = await members_of(session, key, kind, before_write)
+    return await named_in(session, found, names)
+
+
+async def named_in(session: Session, found: Members, names: Sequence[bytes]) -> list[Elements]:
+    """Look up `names`, which include the type's byte, in a collection that is open already."""
     return await _look_up(session, found, len(names), lambda begin, end: found.all_named(names[begin:end]))
 
 

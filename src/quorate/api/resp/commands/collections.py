@@ -43,8 +43,7 @@ def counting_common(kinds: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         keys = counted_keys(arguments, 1)
         limit = parse_options(arguments, 2 + len(keys), _LIMIT_OPTION).get(b"LIMIT", 0)
-        count = await algebra.count_common(call, [call.key(name) for name in keys], kinds)
-        return replies.integer(min(count, limit or count))
+        return replies.integer(await algebra.count_common(call, [call.key(name) for name in keys], kinds, limit))
 
     return run
 
