@@ -149,6 +149,29 @@ class Page:
                 assert url.startswith((self.origin + "/", "data:")), url
 
 
+def create_orders(dynamodb: Any, name: str, count: int) -> Any:
+    """Create a table with a global index, and four orders for each customer. `dynamodb` is boto3's resource."""
+
+    def keys(*names: str) -> list[dict[str, str]]:
+        return [{"AttributeName": one, "KeyType": kind} for one, kind in zip(names, ("HASH", "RANGE"), strict=True)]
+
+    kinds = {"customer": "S", "number": "N", "state": "S"}
+    index = {"IndexName": "by_state", "KeySchema": keys("state", "number"), "Projection": {"ProjectionType": "ALL"}}
+    table = dynamodb.create_table(
+        TableName=name,
+        BillingMode="PAY_PER_REQUEST",
+        AttributeDefinitions=[{"AttributeName": one, "AttributeType": kind} for one, kind in kinds.items()],
+        KeySchema=keys("customer", "number"),
+        GlobalSecondaryIndexes=[index],
+    )
+    with table.batch_writer() as batch:
+        for number in range(count):
+            key = {"customer": f"customer-{number // 4}", "number": number}
+            more = {"state": ("open", "paid")[number % 2], "total": 5 + number % 90, "tags": {"gift", "express"}}
+            batch.put_item({**key, **more, "address": {"city": "Oslo", "floor": number % 7}})
+    return table
+
+
 @contextmanager
 def browser(profile: Path) -> Iterator[webdriver.Chrome]:
     options = webdriver.ChromeOptions()

@@ -17,9 +17,11 @@ from pathlib import Path
 from typing import Any
 
 import redis
+from botocore.config import Config
 
 from quorate.base.limits import PARTITIONS_DEFAULT
-from tests.browser.browser import Page, browser
+from tests.boto_clients import SESSION
+from tests.browser.browser import Page, browser, create_orders
 from tests.conftest import free_base_port, run_cli
 from tests.integration.running_up import Up
 
@@ -74,10 +76,10 @@ def take_all(page: Page, folder: Path | None) -> None:
     page.open_key("carts", "alice")
     page.until(lambda: page.all("#replicas-ring svg") and page.all("#keys a") and page.all(".picks a"), "all is shown")
     take(page, IMAGES / "dashboard-inspect.png", 1440, 1010, "dark")
-    for view in ("overview", "data/games/leaderboard", "activity", "cluster") if folder else ():
+    for view in ("overview", "data/games/leaderboard", "data/dynamodb.orders", "activity", "cluster") if folder else ():
         page.open(view)
         for width, height in ((1600, 1000), (390, 1700)):
-            take(page, (folder or IMAGES) / f"{view.partition('/')[0]}-{width}.png", width, height)
+            take(page, (folder or IMAGES) / f"{view.replace('/', '-')}-{width}.png", width, height)
 
 
 def main() -> int:
@@ -90,6 +92,10 @@ def main() -> int:
             run_cli("bucket", "set", "jobs", "conflicts=none", "--node", address)
             client = redis.Redis(port=port)
             fill(client)
+            dummy = {"aws_access_key_id": "any", "aws_secret_access_key": "any", "config": Config(proxies={})}
+            create_orders(
+                SESSION.resource("dynamodb", endpoint_url=f"http://127.0.0.1:{port + 100}", **dummy), "orders", 99
+            )
             run_cli("backup", str(Path(scratch) / "backups"), "--node", address)
             threading.Thread(target=work, args=(client, ended), daemon=True).start()
             take_all(Page(driver, f"http://127.0.0.1:{port + 100}"), Path(sys.argv[1]) if sys.argv[1:] else None)

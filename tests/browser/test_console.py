@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 from collections.abc import Iterator
 from contextlib import contextmanager
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -15,7 +16,8 @@ from selenium import webdriver
 from selenium.webdriver.common.action_chains import ActionChains
 from selenium.webdriver.common.keys import Keys
 
-from tests.browser.browser import DEADLINE_S, Page, browser
+from tests.boto_clients import SESSION, options
+from tests.browser.browser import DEADLINE_S, Page, browser, create_orders
 from tests.conftest import Cluster, clusters, free_base_port
 from tests.integration.running_up import Up
 from tests.settled import eventually
@@ -170,11 +172,7 @@ def test_markup_stays_text_in_the_browser_and_among_hot_large_and_slow(page: Pag
     page.check_conduct(BUSY)
 
 
-def test_a_key_is_created_and_items_of_tables_are_only_shown(page: Page, client: Any) -> None:
-    client.set("dynamodb.orders:item", '{"id": {"S": "a"}}')
-    page.open_key("dynamodb.orders", "item")
-    page.until(lambda: page.texts("#data-tables .name") == ["orders"], "the table is listed")
-    assert (page.texts("#entry pre"), page.all("#save, #entry-delete")) == (['{"id": {"S": "a"}}'], [])
+def test_a_key_is_created(page: Page, client: Any) -> None:
     page.open("data/notes")
     page.click("key-new")
     page.fill("new-key", "..")
@@ -182,6 +180,76 @@ def test_a_key_is_created_and_items_of_tables_are_only_shown(page: Page, client:
     page.click("save")
     page.until(lambda: page.text("entry-key") == "..", "the new key is shown")
     assert client.get("notes:..") == b"hello"
+
+
+def write_item(page: Page, *buttons: str) -> None:
+    """Click these, and wait until the editor has closed."""
+    for button in buttons:
+        page.click(button)
+    page.until(lambda: not page["item"].is_displayed() or page.text("item-result"), "the write has ended")
+    assert page.text("item-result") == ""
+
+
+@pytest.mark.parametrize("count", [200, pytest.param(20_000, marks=pytest.mark.slow)])
+def test_an_item_among_many_is_found_by_its_key_and_edited(page: Page, node: Cluster, count: int) -> None:
+    name, number = f"orders{count}", count * 3 // 4 + 1
+    table = create_orders(SESSION.resource("dynamodb", **options(node)), name, count)
+    key = {"customer": f"customer-{number // 4}", "number": number}
+    before = table.get_item(Key=key)["Item"]
+    page.open(f"data/dynamodb.{name}")
+    page.until(lambda: len(page.all("#items tbody th")) >= 50, "the first items are listed")
+    page.until(lambda: name in page.texts("#data-tables a"), "the table is listed, without a count of its keys")
+    assert page.texts("#items thead th") == ["customer", "number", "address", "state", "tags", "total"]
+    assert "by_state" in page.text("table-indexes")
+    assert "dynamodb" not in page.text("data-buckets")
+    ActionChains(page.driver).send_keys("/", key["customer"], Keys.ENTER).perform()
+    page.until(lambda: page.texts("#items tbody th") == [key["customer"]] * 4, "the customer's orders are found")
+    page.click(f"item-{number % 4}")
+    page.until(page["item"].is_displayed, "the editor is open")
+    table.update_item(Key=key, AttributeUpdates={"state": {"Value": "sent"}})  # The edit must not undo this.
+    page.fill("attribute-value-5", "12345678901234567890.5")
+    page.click("attribute-remove-4")
+    page.click("item-add")
+    page.fill("attribute-name-6", "note")
+    page.fill("attribute-value-6", MARKUP)
+    write_item(page, "item-save")
+    del before["tags"]
+    after = before | {"state": "sent", "total": Decimal("12345678901234567890.5"), "note": MARKUP}
+    assert table.get_item(Key=key)["Item"] == after
+    assert MARKUP in page.texts("#items td")
+    assert (page.driver.title, page.all("main img")) == ("Quorate", [])
+    page.check_conduct(BUSY)
+
+
+def test_items_are_created_queried_and_deleted_and_a_stale_edit_is_refused(page: Page, node: Cluster) -> None:
+    def run(statement: str, expected: str) -> None:
+        page.fill("statement", statement)
+        page.click("statement-go")
+        page.until(lambda: expected in page.text("items-note"), expected)
+
+    table = create_orders(SESSION.resource("dynamodb", **options(node)), "few", 3)
+    page.resize(360, 800)
+    page.open("data/dynamodb.few")
+    page.until(lambda: page.text("items-note") == "3 items", "the items are listed")
+    assert page.driver.execute_script("return document.documentElement.scrollWidth") <= 360
+    page.click("item-new")
+    page.fill("attribute-value-0", "new")
+    page.fill("attribute-value-1", "7")
+    write_item(page, "item-save")
+    run("UPDATE few SET state = 'lost' WHERE customer = 'new' AND number = 7", "has run")
+    run("SELECT nothing FROM", "wasn't well formed")
+    run("SELECT * FROM few.by_state WHERE state = 'lost'", "1 item")
+    page.click("item-0")
+    page.until(page["item"].is_displayed, "the editor is open")
+    page.fill("attribute-value-2", "found")
+    table.put_item(Item={"customer": "new", "number": 7, "state": "changed"})
+    page.click("item-save")
+    page.until(lambda: "has changed" in page.text("item-result"), "the edit is refused")
+    page.click("item-delete")
+    page.click("confirm-yes")
+    page.until(lambda: page.text("items-note") == "Deleted.", "the item is deleted")
+    assert table.scan()["Count"] == 3
+    page.check_conduct((*BUSY, "status of 400"))
 
 
 def test_a_bucket_is_changed(page: Page, node: Cluster) -> None:

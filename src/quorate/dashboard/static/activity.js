@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { badge, byId, clock, h, milliseconds, size, table } from "./dom.js";
-import { bytesOf, linkTo, nameOf, shown } from "./names.js";
+import { bytesOf, isTable, itemKeyOf, linkTo, nameOf, shown } from "./names.js";
 
 const EVERY_MS = 2000;
 let askedMs = -Infinity;
@@ -31,7 +31,8 @@ export async function drawActivity() {
 function keyCells(list, { bucket, key_base64: base64 }) {
   const key = nameOf(bytesOf({ base64 }));
   const href = linkTo(bucket, key);
-  return [h("td", {}, bucket), h("th", { scope: "row", class: "clip mono" }, h("a", { href, id: list + href, title: shown(key) }, shown(key) || "(empty)"))];
+  const text = isTable(bucket) ? itemKeyOf(key) : shown(key);
+  return [h("td", {}, bucket), h("th", { scope: "row", class: "clip mono" }, h("a", { href, id: list + href, title: text }, text || "(empty)"))];
 }
 
 const meter = (value, max) => h("td", {}, h("progress", { value, max: max || 1, "aria-hidden": "true" }));

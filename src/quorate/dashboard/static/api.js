@@ -33,7 +33,7 @@ async function ask(path, { method = "GET", headers = {}, body } = {}) {
 function problemOf(response, bytes) {
   try {
     const document = JSON.parse(new TextDecoder().decode(bytes));
-    return new Problem(response.status, document.detail || document.title, document);
+    return new Problem(response.status, document.detail || document.title || document.message || document.Message, document);
   } catch {
     return new Problem(response.status, `the node answered ${response.status}`);
   }
@@ -46,6 +46,12 @@ export const get = async (path) => json(await ask(path));
 export async function send(method, path, document) {
   const headers = { "Content-Type": "application/json" };
   return json(await ask(path, { method, headers, body: JSON.stringify(document) }));
+}
+
+/** An operation of DynamoDB's API, with the rights of the page's user. */
+export async function dynamodb(operation, request) {
+  const headers = { "Content-Type": "application/x-amz-json-1.0", "X-Amz-Target": `DynamoDB_20120810.${operation}` };
+  return json(await ask("/", { method: "POST", headers, body: JSON.stringify(request) }));
 }
 
 /** A name as a segment of a path. Raises `Problem` for those that no browser sends as they are. */

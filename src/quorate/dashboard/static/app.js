@@ -15,6 +15,7 @@ import { drawNodes } from "./nodes.js";
 import { drawRegions } from "./regions.js";
 import { followRing, setUpRing } from "./ring.js";
 import { drawStaleness } from "./staleness.js";
+import { setUpTables } from "./tables.js";
 
 const POLL_MS = 1000;
 const VIEWS = ["overview", "data", "activity", "buckets", "cluster"];
@@ -103,7 +104,7 @@ function onKey(event) {
     history.pushState(null, "", "#data");
     showView();
   }
-  byId("search-prefix").focus();
+  (byId("table-view").hidden ? byId("search-prefix") : byId("query-key-0"))?.focus();
 }
 
 setUpBrowser();
@@ -111,6 +112,7 @@ setUpBuckets();
 setUpHistory();
 setUpMembership();
 setUpRing();
+setUpTables();
 byId("skip").addEventListener("click", (event) => {
   event.preventDefault(); // The address names the view.
   byId("main").focus();

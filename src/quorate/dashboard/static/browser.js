@@ -1,9 +1,10 @@
-// The Data view: buckets and tables, and their keys by prefix. `entry.js` shows the chosen key.
+// The Data view: buckets and tables, and a bucket's keys by prefix. `entry.js` shows the chosen key, and `tables.js` a table.
 
-import { get, segment } from "./api.js";
+import { dynamodb, get, segment } from "./api.js";
 import { badge, byId, counted, duration, h, say, show, size, table } from "./dom.js";
 import { closeEntry, newEntry, openEntry, watchEdits } from "./entry.js";
-import { TABLE_PREFIX, escaped, isTable, linkTo, same, shown } from "./names.js";
+import { TABLES_BUCKET, TABLE_PREFIX, escaped, isTable, linkTo, same, shown } from "./names.js";
+import { openTable } from "./tables.js";
 
 const PAGE_KEYS = 50;
 const REQUESTS_MAX = 40; // For one page: the node may answer with empty ones.
@@ -11,6 +12,8 @@ const BUCKET_PAGES = 5; // Loaded without a click.
 const KEYS_MAX = 2000;
 let buckets = [];
 let bucketsCursor = "";
+let tables = []; // Their names, after `TABLE_PREFIX`.
+let lastTable; // Set if there are more.
 let bucket;
 let key;
 let search = { prefix: "", entries: [], cursor: null };
@@ -22,6 +25,7 @@ export function setUpBrowser() {
   });
   byId("keys-more").addEventListener("click", () => continueSearch(search));
   byId("data-more-buckets").addEventListener("click", () => loadBuckets(bucketsCursor));
+  byId("data-more-tables").addEventListener("click", () => loadTables(lastTable));
   byId("key-new").addEventListener("click", () => newEntry(bucket ?? ""));
   for (const id of ["keys", "data-buckets", "data-tables"]) byId(id).addEventListener("keydown", onArrow);
   watchEdits(onEdited);
@@ -31,48 +35,62 @@ export function setUpBrowser() {
 export async function openData(newBucket, newKey) {
   const changed = !same(bucket, newBucket);
   [bucket, key] = [newBucket ?? bucket, newKey];
-  if (key === undefined) closeEntry();
+  if (key === undefined || isTable(bucket)) closeEntry();
   else openEntry(bucket, key);
   if (changed && newBucket !== undefined) byId("search-prefix").value = "";
   if (changed && bucket !== undefined) beginSearch();
   else drawKeys();
   drawBuckets();
-  if (newBucket === undefined || !buckets.length) await loadBuckets();
+  if (newBucket === undefined || !(buckets.length || tables.length)) await loadBuckets();
 }
 
 async function loadBuckets(cursor = "", pagesLeft = BUCKET_PAGES) {
   try {
     const page = await get(`/v1/buckets${cursor && `?cursor=${cursor}`}`);
-    buckets = [...(cursor ? buckets.filter((old) => !page.buckets.some((one) => same(one.bucket, old.bucket))) : []), ...page.buckets];
+    buckets = [...(cursor ? buckets.filter((old) => !page.buckets.some((one) => same(one.bucket, old.bucket))) : []), ...page.buckets.filter((one) => !isTable(one.bucket) && one.bucket !== TABLES_BUCKET)];
     bucketsCursor = page.cursor ?? "";
     say(byId("data-note"), buckets.length ? `Counts are estimates${page.incomplete ? ", and some replicas did not answer" : ""}.` : "There are no keys yet.");
+    if (!cursor && page.buckets.some((one) => isTable(one.bucket))) await loadTables();
   } catch (error) {
     say(byId("data-note"), error.message, true);
     return;
   }
-  if (bucket === undefined && buckets.length) {
-    bucket = buckets[0].bucket;
+  if (bucket === undefined && (buckets.length || tables.length)) {
+    bucket = buckets[0]?.bucket ?? tables[0];
     beginSearch();
   }
   drawBuckets();
   if (bucketsCursor && pagesLeft > 1) await loadBuckets(bucketsCursor, pagesLeft - 1);
 }
 
+async function loadTables(after) {
+  try {
+    const page = await dynamodb("ListTables", { ExclusiveStartTableName: after });
+    tables = [...after ? tables : [], ...page.TableNames.map((name) => TABLE_PREFIX + name)];
+    lastTable = page.LastEvaluatedTableName;
+    drawBuckets();
+  } catch (error) {
+    say(byId("data-note"), `The tables cannot be listed: ${error.message}`, true);
+  }
+}
+
 function drawBuckets() {
-  const pick = ({ bucket: name, keys = 0, bytes = 0 }) => h("li", {}, h(
-    "a", { href: linkTo(name), id: `pick-${escaped(name)}`, "aria-current": same(name, bucket) && "true" },
-    h("span", { class: "name" }, isTable(name) ? name.slice(TABLE_PREFIX.length) : shown(name)), h("span", { class: "note" }, `${counted(keys, "key")} · ${size(bytes)}`),
+  const pick = (name, label, note) => h("li", {}, h(
+    "a", { href: linkTo(name), id: `pick-${escaped(name)}`, "aria-current": same(name, bucket) && "true" }, h("span", { class: "name" }, label), note && h("span", { class: "note" }, note),
   ));
-  const tables = buckets.filter((one) => isTable(one.bucket));
-  show(byId("data-buckets"), buckets.filter((one) => !isTable(one.bucket)).map(pick));
-  show(byId("data-tables"), tables.map(pick));
+  show(byId("data-buckets"), buckets.map(({ bucket: name, keys = 0, bytes = 0 }) => pick(name, shown(name), `${counted(keys, "key")} · ${size(bytes)}`)));
+  show(byId("data-tables"), tables.map((name) => pick(name, name.slice(TABLE_PREFIX.length))));
   byId("data-tables-part").hidden = !tables.length;
+  byId("data-more-tables").hidden = !lastTable;
   byId("data-more-buckets").hidden = !bucketsCursor;
 }
 
 function beginSearch() {
   search = { prefix: byId("search-prefix").value, entries: [], cursor: "" };
-  if (bucket !== undefined) continueSearch(search);
+  byId("table-view").hidden = !isTable(bucket);
+  byId("keys-card").hidden = byId("entry-cards").hidden = isTable(bucket);
+  if (isTable(bucket)) openTable(bucket.slice(TABLE_PREFIX.length));
+  else if (bucket !== undefined) continueSearch(search);
 }
 
 async function continueSearch(own) {
@@ -100,7 +118,6 @@ async function continueSearch(own) {
 function drawKeys() {
   const { entries, cursor, running, error } = search;
   byId("keys-title").textContent = bucket === undefined ? "Keys" : shown(bucket);
-  byId("key-new").hidden = isTable(bucket);
   table(byId("keys"), ["key", "type", "size", "expires in"], entries.map(row), running ? "Searching …" : cursor === null ? "No keys found." : "No keys found so far.");
   byId("keys-more").hidden = cursor === null;
   say(byId("keys-note"), error || (running ? "" : `${counted(entries.length, "key")}${cursor === null ? "" : " so far"}`), Boolean(error));
@@ -110,7 +127,7 @@ function row(entry) {
   const href = linkTo(bucket, entry.key);
   return h(
     "tr", { "aria-current": same(entry.key, key) && "true" },
-    h("th", { scope: "row", class: "clip mono" }, h("a", { href, id: href, title: shown(entry.key) }, shown(entry.key) || "(empty)"), isTable(bucket) && h("span", { class: "note" }, entry.preview)),
+    h("th", { scope: "row", class: "clip mono" }, h("a", { href, id: href, title: shown(entry.key) }, shown(entry.key) || "(empty)")),
     h("td", {}, entry.siblings > 1 ? badge("siblings", `${entry.siblings} siblings`) : badge(entry.type)),
     h("td", {}, size(entry.size_bytes)), h("td", {}, entry.ttl_ms === null ? "–" : duration(entry.ttl_ms / 1000)),
   );

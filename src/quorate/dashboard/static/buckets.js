@@ -5,7 +5,7 @@ import { byId, confirmed, h, say, show, table } from "./dom.js";
 
 const FIELDS = {
   n: ["Replicas (n)", "number"], r: ["Read quorum (r)", "number"], w: ["Write quorum (w)", "number"],
-  conflicts: ["Conflicts", ["siblings", "lww", "none"]], ttl: ["Lifetime in s (0: forever)", "number"],
+  conflicts: ["Conflicts", ["siblings", "lww", "none"]], ttl: ["TTL in s (0: forever)", "number"],
   durability: ["Durability", ["os", "fsync"]], strict: ["Strict", ["false", "true"]],
 };
 const FURTHER = { regions: ["Regions", "text"] }; // Shown where it is set.

@@ -1,5 +1,5 @@
-// An editor for each type. Each calls `edit(change)` with an edit of POST /v1/buckets/{bucket}/entry; without `edit`,
-// it only shows. A value that a text field would alter is edited as base64.
+// An editor for each type. Each calls `edit(change)` with an edit of POST /v1/buckets/{bucket}/entry.
+// A value that a text field would alter is edited as base64.
 
 import { bytesOf, shown } from "./names.js";
 import { byId, confirmed, h, say, show, size, table } from "./dom.js";
@@ -15,11 +15,11 @@ export const TYPES = {
 
 export function editorOf(entry, edit, pager) {
   if (entry.type === "string") return stringEditor(entry, edit);
-  return h("div", { class: "editor" }, entry.type !== "hyperloglog" && membersTable(entry, edit), pager, edit && addForm(entry.type, edit, true));
+  return h("div", { class: "editor" }, entry.type !== "hyperloglog" && membersTable(entry, edit), pager, addForm(entry.type, edit, true));
 }
 
 /** A text field for a value: `{area, read, binary}`. Browsers turn carriage returns into line feeds. */
-function field(value, props) {
+export function field(value, props) {
   const crlf = typeof value === "string" && value.includes("\r\n") && !/\r(?!\n)|(?<!\r)\n/.test(value);
   const binary = typeof value !== "string" || (!crlf && value.includes("\r"));
   const area = h("textarea", { spellcheck: "false", ...props });
@@ -42,7 +42,6 @@ function form(props, submit, ...children) {
 }
 
 function stringEditor({ siblings, context }, edit) {
-  if (!edit) return siblings.map((sibling) => h("pre", {}, sibling.value ?? shown(valueOf(sibling))));
   if (siblings.length === 1) return stringForm(siblings[0], context, edit);
   const merged = h("div");
   const start = (sibling) => show(merged, stringForm(sibling, context, edit, "Replace the siblings"));
@@ -102,7 +101,7 @@ function memberRow(type, { name, value }, index, edit) {
   if (Array.isArray(value)) {
     cell = h("td", { class: "text wide mono" }, value.map((part, at) => (at % 2 ? `${shown(part)}  ` : h("span", { class: "note" }, `${shown(part)}: `))));
   } else if (value !== null) {
-    const { area, read, binary } = field(value, { id: `member-value-${index}`, rows: 1, "aria-label": `Value of ${label}`, readonly: !edit });
+    const { area, read, binary } = field(value, { id: `member-value-${index}`, rows: 1, "aria-label": `Value of ${label}` });
     save = h("button", { type: "button", id: `member-save-${index}`, hidden: true, "aria-label": `Save ${label}`, on: { click: () => edit(change(read())) } }, "Save");
     area.addEventListener("input", () => { save.hidden = false; });
     area.addEventListener("keydown", (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && save.click());
@@ -110,11 +109,11 @@ function memberRow(type, { name, value }, index, edit) {
   }
   return h(
     "tr", {}, h("th", { scope: "row", class: TYPES[type].appends ? "mono" : `mono text${cell ? "" : " wide"}` }, shown(name)), cell,
-    h("td", {}, edit && h("div", { class: "row" }, save, h("button", { type: "button", class: "danger", id: `member-remove-${index}`, "aria-label": `Delete ${label}`, on: { click: remove } }, "Delete"))),
+    h("td", {}, h("div", { class: "row" }, save, h("button", { type: "button", class: "danger", id: `member-remove-${index}`, "aria-label": `Delete ${label}`, on: { click: remove } }, "Delete"))),
   );
 }
 
-/** The node refuses the edit unless the key `exists`, or does not: an expired key must not return without its lifetime. */
+/** The node refuses the edit unless the key `exists`, or does not: an expired key must not return without its TTL. */
 export function addForm(type, edit, exists) {
   const labels = type === "stream" ? { name: "field", value: "value" } : type === "list" ? { value: "element" } : TYPES[type];
   const [name, value] = ["name", "value"].map((part) => h("input", { id: `add-${part}`, autocomplete: "off", spellcheck: "false", required: part === "name" }));

@@ -1,4 +1,4 @@
-// One key: its facts, its editor (`editors.js`), its lifetime and its replicas.
+// One key: its facts, its editor (`editors.js`), its TTL and its replicas.
 
 import { entryPath, get, send, where } from "./api.js";
 import { badge, byId, clock, confirmed, counted, duration, fact, h, number, say, show, size, table } from "./dom.js";
@@ -73,13 +73,13 @@ async function apply(own, edit) {
 function draw(own, entry) {
   const { bucket, key } = own;
   const exists = entry.type !== "none";
-  const edit = isTable(bucket) ? null : (change) => apply(own, change);
+  const edit = (change) => apply(own, change);
   const button = (id, text, click, look = "quiet") => h("button", { type: "button", id, class: look, on: { click } }, text);
   const remove = async () => (await confirmed("Delete this key?", `${shown(bucket)}: ${shown(key)}`)) && edit({ action: "delete" });
   show(
     byId("entry"),
     h("div", { class: "bar" }, h("h2", { id: "entry-key" }, shown(key) || "(empty)"), h(
-      "div", { class: "row" }, button("entry-reload", "Reload", () => openEntry(bucket, key, own.after)), exists && edit && button("entry-delete", "Delete …", remove, "danger"),
+      "div", { class: "row" }, button("entry-reload", "Reload", () => openEntry(bucket, key, own.after)), exists && button("entry-delete", "Delete …", remove, "danger"),
     )),
     exists ? [
       h(
@@ -91,19 +91,19 @@ function draw(own, entry) {
         "div", { class: "row" }, own.after !== null && button("page-first", "First page", () => openEntry(bucket, key)),
         entry.after !== null && button("page-next", "Next page", () => openEntry(bucket, key, entry.after)),
       )),
-      edit ? lifetimeForm(entry, edit) : h("p", { class: "note" }, "Change items through DynamoDB's API, which also keeps their indexes and streams."),
+      ttlForm(entry, edit),
     ] : h("p", { class: "empty" }, "This key holds no value."),
   );
 }
 
-function lifetimeForm(entry, edit) {
+function ttlForm(entry, edit) {
   const seconds = h("input", { id: "ttl-seconds", type: "number", min: 1, required: true });
   const submit = (event) => {
     event.preventDefault();
     edit({ action: "expire", ttl: Number(seconds.value) });
   };
   return h(
-    "form", { class: "row lifetime", on: { submit } }, h("label", {}, "Lifetime in seconds", seconds), h("button", { id: "ttl-set", class: "quiet" }, "Set lifetime"),
+    "form", { class: "row ttl", on: { submit } }, h("label", {}, "TTL in seconds", seconds), h("button", { id: "ttl-set", class: "quiet" }, "Set TTL"),
     entry.ttl_ms !== null && h("button", { type: "button", id: "ttl-remove", class: "quiet", on: { click: () => edit({ action: "expire", ttl: 0 }) } }, "Never expire"),
   );
 }
@@ -117,6 +117,7 @@ export function newEntry(inBucket) {
   const create = async (edit) => {
     const names = [bucket.value === shown(inBucket) ? inBucket : bucket.value, key.value];
     if (!bucket.value || !key.value) return say(byId("entry-result"), "Enter a bucket and a key.", true);
+    if (isTable(names[0])) return say(byId("entry-result"), "This name is for a table. Choose the table, and add an item there.", true);
     if (!(await post(...names, edit))) return undefined;
     location.hash = linkTo(...names);
     return onEdited(...names, await get(entryPath(...names)));

@@ -4,9 +4,13 @@ import { byId, counted, duration, h, prose, show, sum } from "./dom.js";
 
 const DISK_LOW = 0.1;
 const REGION_LATE_S = 30;
+const BACKUP_LATE_S = 26 * 3600;
 let drawn = "";
 
 const names = (members) => members.map((member) => member.name).join(", ");
+
+/** When the last good backup began, in Unix seconds, or 0 if none is recorded. */
+export const lastBackupS = ({ members }) => Math.max(...members.map((member) => member.report.last_backup_s ?? 0));
 
 /** `{level, title, text, findings}` from /v1/cluster, /v1/cluster/transfers and /v1/buckets. */
 export function judge(cluster, transfers, { defaults, buckets }) {
@@ -45,7 +49,7 @@ function ofNodes(cluster, down) {
     if (report.store_damage) add("warning", `${name}: ${report.store_damage}`);
     if (report.disk_free_fraction < DISK_LOW) add("warning", `The disk of ${name} has ${Math.round(100 * report.disk_free_fraction)} % free.`, "Free some space, run `quorate compact`, or add a node.");
     const awaited = report.filling_waits_for?.length ? `It waits for ${report.filling_waits_for.join(", ")}.` : "";
-    if (report.partitions_being_filled) add("info", `${name} is being filled: ${counted(report.partitions_being_filled, "partition")} left.`, awaited);
+    if (report.partitions_being_filled) add("info", `${name} is bootstrapping: ${counted(report.partitions_being_filled, "partition")} left.`, awaited);
     const apart = cluster.members.filter((other) => other.name !== name && other.report.connected_to && report.connected_to?.includes(other.name) === false);
     if (apart.length) add("warning", `${name} is not connected to ${names(apart)}.`, "Check the network between them.");
   }
@@ -72,6 +76,8 @@ function ofCluster(cluster, transfers) {
       if (lag.hints && lag.hints_s >= REGION_LATE_S) add("warning", `${region} is ${duration(lag.hints_s)} behind ${other}.`, "Check the link between the regions.");
     }
   }
+  const backupAgeS = Date.now() / 1000 - lastBackupS(cluster);
+  if (lastBackupS(cluster) && backupAgeS > BACKUP_LATE_S) add("warning", `The last good backup began ${duration(backupAgeS)} ago.`, "Run `quorate backup`, or check the job that runs it.");
   if (cluster.secret_rotating) add("info", "The old cluster secret is still valid.", "To finish its change, run `quorate secret rotate`.");
   if (reports.every((report) => report.feature_level_max > cluster.feature_level)) add("info", "All nodes support a newer feature level.", "To finish the upgrade, run `quorate level raise`.");
   return found;

@@ -3,6 +3,7 @@
 import { get } from "./api.js";
 import { addChart } from "./charts.js";
 import { byId, clock, counted, duration, fact, h, milliseconds, number, prose, show, size, sum, table } from "./dom.js";
+import { lastBackupS } from "./health.js";
 
 const STEP_MS = 5000;
 const HOUR_MS = 3600000;
@@ -42,7 +43,7 @@ export async function drawHistory(cluster) {
     take(found);
     drawCharts();
     drawEvents();
-    drawBackups(found.nodes);
+    drawBackups(found.nodes, lastBackupS(cluster));
   }
   drawTiles(cluster);
 }
@@ -100,10 +101,10 @@ function drawEvents() {
   table(byId("events"), ["time", "level", "node", "event"], rows, "The nodes have logged nothing.");
 }
 
-function drawBackups(nodes) {
+function drawBackups(nodes, lastS) {
   const parts = Object.entries(nodes).filter(([, { backup }]) => backup).map(([node, { backup }]) => ({ node, ...backup }));
   if (!parts.length) {
-    show(byId("backup-note"), prose("No backup since these nodes started. `quorate backup` takes one, and lists earlier ones."));
+    show(byId("backup-note"), prose(`${lastS ? `The last good backup began ${duration(Math.max(0, nowMs / 1000 - lastS))} ago.` : "No backup is recorded."} \`quorate backup\` takes one, and lists earlier ones.`));
     show(byId("backups"));
     return;
   }

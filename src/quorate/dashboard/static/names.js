@@ -33,3 +33,24 @@ export const linkTo = (bucket, key) => `#data/${escaped(bucket)}${key === undefi
 /** The items of a DynamoDB table are the keys of such a bucket. */
 export const TABLE_PREFIX = "dynamodb.";
 export const isTable = (bucket) => typeof bucket === "string" && bucket.startsWith(TABLE_PREFIX);
+/** This bucket holds the tokens of transactions on tables, and the streams of deleted tables. */
+export const TABLES_BUCKET = "dynamodb";
+
+/** The key of the item that a key in a table's bucket stands for, or else its purpose (see `data/tables/table.py`). */
+export function itemKeyOf(key) {
+  const bytes = bytesOf(key);
+  const [kind, begin] = [String.fromCharCode(bytes[0]), 13];
+  if (kind !== "i" && kind !== "r") return kind === "s" ? "(stream)" : "(schema)";
+  const end = begin + 256 * bytes[begin - 2] + bytes[begin - 1];
+  return [bytes.slice(begin, end), bytes.slice(end + 1)].filter((part) => part.length).map(keyValueOf).join(" / ");
+}
+
+/** The key does not name its type. A number is stored as a sign, an exponent and digits, inverted if it is negative. */
+function keyValueOf(bytes) {
+  const [sign, exponent, digits] = [bytes[0], bytes[1], String.fromCharCode(...bytes.slice(2))];
+  if (sign === 2 && bytes.length === 1) return "0";
+  const inFull = (text, power) => (power < 0 ? `0.${"0".repeat(-power - 1)}${text}` : text.padEnd(power + 1, "0").replace(new RegExp(`^.{${power + 1}}(?=.)`), "$&."));
+  if (sign === 3 && /^\d+$/.test(digits)) return inFull(digits, exponent - 130);
+  if (sign === 1 && /^\d+~$/.test(digits)) return `-${inFull([...digits.slice(0, -1)].map((digit) => 9 - digit).join(""), 125 - exponent)}`;
+  return shown(nameOf(bytes));
+}
