@@ -1,13 +1,12 @@
-"""One node: the parts put together, messages handed to them, and the Store that interfaces talk to.
+"""Assembles a node from its parts, and offers them to the front ends as one `Store`.
 
-Nothing here knows a clock, a socket or a disk: all of that comes in through the ports, so that the simulator runs this
-very class. The constructor loads what is persisted; `start` makes the node ready once its epochs are reserved.
+Clocks, sockets and the disk come in through ports, so the simulator runs this same class. `dynamo.node` is a much
+shorter assembly, with only the paper's parts.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
@@ -15,15 +14,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate import __version__
-from quorate.base.errors import CallerError, PeerError, StorageError
+from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_name, check_bucket_name, check_key, storage_key
+from quorate.base.keyspace import check_bucket_name, check_key, storage_key
 from quorate.base.measures import Measures
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.dynamo.gossip.health import Health
-from quorate.dynamo.gossip.messages import Probe, ProbeReply
+from quorate.dynamo.quorum.forward_target import ForwardTarget
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import (
     ForwardGet,
@@ -85,7 +84,16 @@ from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.restore.restoring import Restoring
 from quorate.node.router import Router
 from quorate.node.storage import NodeStorage
-from quorate.node.store import NO_REMEDY, Admin, HistoryBounds, KeysPage, KeysRequest, MembershipChange, Remedy
+from quorate.node.store import (
+    NO_REMEDY,
+    Admin,
+    ExpiryRequest,
+    HistoryBounds,
+    KeysPage,
+    KeysRequest,
+    MembershipChange,
+    Remedy,
+)
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.held_keys import HeldKeys
 from quorate.node.tombstones.missed_collections import MissedCollections
@@ -96,9 +104,6 @@ from quorate.node.transactions.recovery import Recovery
 from quorate.node.transactions.snapshot_service import SnapshotService
 
 log = logging.getLogger(__name__)
-
-FORWARDS_SEEN_MAX = 65_536
-"""Forwarded puts that are remembered, the oldest forgotten first: more than arrive within a deadline."""
 
 
 class Node:
@@ -115,10 +120,12 @@ class Node:
         software: str = __version__,
         on_departed: Callable[[], None] = lambda: None,
     ) -> None:
-        """`founding`: the ring that the assembly knows (a newer one in the store counts more). `own`: this node as it
-        is now, with its present addresses. `newborn`: its identity was made just now. `new_cluster`: no member has
-        served by `founding` yet. `on_departed` is called when it has left the cluster and has nothing more to do.
-        Raises `StartupError`, `StorageError`."""
+        """Load the stored state. Raises `StartupError`, `StorageError`.
+
+        `founding` is the ring to use unless the store has a newer one, and `own` has this node's current addresses.
+        `newborn` is True if the node's identity was just created, and `new_cluster` if no member has used `founding`
+        yet. `on_departed` is called when the node has left the cluster and handed over its data.
+        """
         self.ports, self._is_newborn, self.has_stopped = ports, newborn, False
         self.read_only_mode = read_only_mode = ReadOnlyMode()
         self.rings = rings = CurrentRing(
@@ -132,7 +139,7 @@ class Node:
         self.bootstrap = bootstrap = Bootstrap(ports, view, peers, storage)
         storage.arrivals.may_lack_writes = bootstrap.may_lack_writes
         self.on_message: Callable[[int, PeerMessage, float], None] = peers.dispatch.deliver
-        """`PeerHandler.on_message`, without a step in between."""
+        """`PeerHandler.on_message`. It is the dispatcher's own method, which saves a call for each message."""
         rings.on_message = self.on_message
         self.incarnations = Incarnations(ports, view, peers, rings, storage, bootstrap, self.on_disk_failed)
         self.coordinator = Router(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
@@ -163,7 +170,7 @@ class Node:
         self._register_handlers()
 
     def start(self, ready: Callable[[], None]) -> None:
-        """Begin background work; `ready` is called when the node may take requests."""
+        """Start the background work. `ready` is called when the node may take requests."""
         report = self.ports.engine.report
         if report.may_have_lost_writes:
             log.warning("the last stop may have lost unsynced writes")
@@ -204,7 +211,8 @@ class Node:
             self.on_disk_failed(error)
 
     def stop(self) -> None:
-        """Write what is queued, and the hash trees. The assembly closes the transport before and the engine after."""
+        """Write the queued records and the Merkle trees. The caller closes the transport before this, and the engine
+        after."""
         self.has_stopped = True
         self.disk_watch.stop()
         self.anti_entropy.stop()
@@ -223,7 +231,7 @@ class Node:
     def set_limits(
         self, value_bytes_max: int, clock_skew_max_ms: int, request_timeout_ms: int, transfer_percent: int
     ) -> None:
-        """An operator has changed them."""
+        """Apply settings that an operator has changed while the node runs."""
         self.ports.options = replace(
             self.ports.options,
             value_bytes_max=value_bytes_max,
@@ -234,7 +242,7 @@ class Node:
         self.storage.hybrid_clock.skew_max_ms = clock_skew_max_ms
 
     def on_disk_failed(self, error: StorageError) -> None:
-        """Stop acknowledging, and say so. Only a restart ends this."""
+        """Refuse all writes until the node is restarted."""
         self.storage.cache.clear()
         self.storage.commits.failed = True
         if self.read_only_mode.enter(Cause.DISK_FAILED, str(error)):
@@ -257,7 +265,7 @@ class Node:
             self.introductions.begin(member)
 
     def on_introduced(self, member: int) -> None:
-        """Only now does `member` count as connected."""
+        """Called when `member` and this node have checked each other's stores. From now on it counts as connected."""
         self.peers.on_connected(member)
         self.readiness.on_introduced(member)
         self.ring_service.on_connected()
@@ -280,11 +288,11 @@ class Node:
         self.ring_service.candidates.on_candidacy(message, answer)
 
     def on_removed(self, reason: str) -> None:
-        """A member says that this node was removed: it serves nobody any more."""
+        """Stop serving, because a member reports that this node was removed from the cluster."""
         self._end(f"this node was removed from the cluster: {reason}")
 
     def on_displaced(self, reason: str) -> None:
-        """Another process lives with this node's identity: this one serves nobody any more."""
+        """Stop serving, because another process is running with this node's identity."""
         self._end(reason)
 
     # --- Store ---
@@ -339,7 +347,7 @@ class Node:
 
     def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         if self.read_only_mode.reason:
-            reply(Failure("unavailable", f"this node is fenced: {self.read_only_mode.reason}"))
+            reply(Failure("unavailable", f"this node is read-only: {self.read_only_mode.reason}"))
             return
         self._repair.begin(bucket)
         reply(Admin(self._repair.document()))
@@ -383,7 +391,7 @@ class Node:
         return self.view.ring
 
     def watch_ring(self, callback: Callable[[RingValue], None]) -> None:
-        """Call `callback` with the decided ring that this node goes by: now, and with each newer one."""
+        """Call `callback` with the current ring, and later with each newer one."""
         rings = self.rings
         callback(rings.chain.confirmed)
         self.ring_service.on_ring.append(lambda: callback(rings.chain.confirmed))
@@ -392,11 +400,11 @@ class Node:
         return self.ports.number
 
     def connected(self, member: int) -> bool:
-        """Is there a connection? It changes with `on_introduced` and `on_disconnected`, and with nothing else."""
+        """True between `on_introduced` and `on_disconnected`."""
         return self.peers.connected(member)
 
     def reachable(self, member: int) -> bool:
-        """Is there a connection, and nothing that speaks against the peer's answering on it? Does this node serve?"""
+        """True for a connected peer that is not suspected, and for this node itself while it serves."""
         return self.peers.usable(member) and (member != self.ports.number or self.serves)
 
     def level(self) -> int:
@@ -409,7 +417,7 @@ class Node:
         return self.readiness.lacking()
 
     def when_serving(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once this node knows how the cluster stands and serves; at once if it does already."""
+        """Call `callback` when this node starts serving, or immediately if it already does."""
         self.view.on_serving = callback
         if self.serves:
             callback()
@@ -425,7 +433,7 @@ class Node:
         return self.load.measures
 
     def report(self) -> dict[str, Any]:
-        """What this node says about itself (as in `status`)."""
+        """This node's part of `quorate status`."""
         return self.inspection.report()
 
     # --- for checks ---
@@ -435,7 +443,7 @@ class Node:
         return self.storage.trees
 
     def queued_writes(self) -> list[tuple[bytes, bytes | None]]:
-        """Storage keys with what the batch of this turn will store under them; None removes."""
+        """The keys and records that wait for the next group commit. A record of None is a removal."""
         return self.storage.commits.queued_between(b"", b"\xff\xff")
 
     # --- inside ---
@@ -449,12 +457,12 @@ class Node:
         self.bootstrap.on_state(peer, state.empty, state.keeps_hints_for)
 
     def _end(self, reason: str) -> None:
-        """Its process ends for the same reason, and logs it."""
+        """Stop serving for good. The process logs the reason as it ends."""
         self.view.stop_serving()
         self.read_only_mode.enter(Cause.ENDED, reason)
 
     def _make_background_work(self) -> None:
-        """What keeps the replicas whole, and nobody waits for; and what tells of it."""
+        """Build the parts that repair replicas, remove tombstones and report on both."""
         ports, view, peers, load = self.ports, self.view, self.peers, self.load
         rings, storage, bootstrap = self.rings, self.storage, self.bootstrap
         ring_service, introductions = self.ring_service, self.introductions
@@ -499,7 +507,8 @@ class Node:
         self.storage.pages.own_record = self._merged_record
 
     def _merged_record(self, key: bytes) -> Record | None:
-        """Copies of a key in a `conflicts=none` bucket replace each other, and are not merged."""
+        """The local record that a peer's copy is merged with. Registers have none, because their copies replace each
+        other."""
         return None if self.view.bucket_of(key).serialised else self.storage.records.previous(key)[0]
 
     def _make_transactions(self) -> None:
@@ -530,7 +539,7 @@ class Node:
         self.ring_service.on_ring += [self.indexes.on_ring, self.newcomers.on_ring]
 
     def _register_handlers(self) -> None:
-        self._forwards_seen: OrderedDict[tuple[int, int], bool] = OrderedDict()
+        forwarded = ForwardTarget(self.coordinator.parts, self._serve_forwarded).on_forward
         on_reply = self.peers.dispatch.on_reply
         replica = self.replica
         handlers: dict[type, Handler] = {
@@ -540,17 +549,15 @@ class Node:
             ReadAfterPuts: partial(open_puts.on_read, self.coordinator, replica.on_read),
             **Acceptor(self.ports, self.read_only_mode, self.view, self.rings, self.storage).handlers(on_reply),
             **self.register_votes.handlers(),
-            Probe: self.peers.on_probe,
             Introduction: lambda member, message, age_ms: self.introductions.on_introduction(member, message),
             IntroductionReply: on_reply,
             Scan: self.scanner.on_scan,
-            ForwardGet: self._on_forward,
-            ForwardPut: self._on_forward,
-            ForwardExpiry: self._on_forward,
+            ForwardGet: forwarded,
+            ForwardPut: forwarded,
+            ForwardExpiry: forwarded,
             **self.ring_service.handlers(on_reply),
             ForwardReply: on_reply,
             ScanReply: on_reply,
-            ProbeReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
         has_moves = self.coordinator.claims.awaits_release
@@ -560,43 +567,13 @@ class Node:
         publishing = Publishing(self.ports, self.view, self.peers.dispatch)
         self.publish, self.on_published = publishing.publish, publishing.receive
 
-    def _on_forward(self, member: int, message: ForwardGet | ForwardPut | ForwardExpiry, age_ms: float) -> None:
-        remaining_ms = int(message.remaining_ms - age_ms)
-        if remaining_ms <= 0:
-            self.ports.count("expired_requests_dropped")
-            return
-        send, number, request = self.ports.transport.send, message.id, message.request
-        view = self.view
-        if message.ring_version != view.version:
-            if self.rings.admits(member, message, age_ms) is None:
-                return
-            if not self.coordinator.place(view.bucket(request.bucket), request.bucket, request.key)[1].coordinates:
-                send(member, ForwardReply(number, Failure("stale", "the ring has moved on")))
-                return
-        if not isinstance(request, GetRequest) and not self._first_of(member, number):
-            # A copy of a forward that was judged already. To do now what was refused then would make the refusal, which
-            # the client may have by now, a lie.
-            self.ports.count("forwards_repeated")
-            return
-        try:
-            check_bucket_name(bucket_name(request.bucket))
-            check_key(request.key)
-        except CallerError as error:
-            raise PeerError(f"a peer forwarded a bad request: {error}") from error
-        reply = Forwarder(send, member, number)
+    def _serve_forwarded(
+        self, member: int, number: int, request: GetRequest | PutRequest | ExpiryRequest, remaining_ms: int
+    ) -> None:
+        reply = Forwarder(self.ports.transport.send, member, number)
         if isinstance(request, GetRequest):
             self.coordinator.get(request, reply, remaining_ms)
         elif isinstance(request, PutRequest):
             self.coordinator.put(request, reply, remaining_ms)
         else:
             serve_forwarded(self.coordinator, request, remaining_ms, reply)
-
-    def _first_of(self, member: int, number: int) -> bool:
-        """Is this the first forwarded put with this number from `member`, as far as the bounded memory goes?"""
-        seen = self._forwards_seen
-        if (member, number) in seen:
-            return False
-        seen[(member, number)] = True
-        if len(seen) > FORWARDS_SEEN_MAX:
-            seen.popitem(last=False)  # A plain dict would scan all removed entries to find its first.
-        return True

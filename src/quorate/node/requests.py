@@ -22,7 +22,7 @@ from quorate.node.transactions.intent_types import Step
 AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
-"""The age of a write that is marked as repeated because repeats may follow much later."""
+"""An `age_ms` for a first attempt that is marked as `repeated`, because its repeats may follow much later."""
 
 
 class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -32,9 +32,9 @@ class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
     incarnation: Count
     number: Count
     floor: Count
-    """The lowest number of this member's writes of the key that have no reply yet."""
+    """The lowest number among this member's unanswered writes of the key."""
     ring_version: Count
-    """At the first attempt."""
+    """The ring version at the first attempt."""
     attempt: Count = 0
     """How many earlier attempts may have been done."""
 
@@ -51,16 +51,17 @@ class PutRequest(PlainPutRequest, frozen=True):
     """Any write. Peers send it as one array, so the fields of all paths are in one struct."""
 
     repeated: bool = False
-    """An earlier attempt at `operation` may have been stored somewhere."""
+    """True if an earlier attempt with the same `operation` may have been stored."""
     changes: Changes = ()
-    """If there are any, the put changes these elements (`node.crdt.changes`), and has no value and no operation."""
+    """Changes of a counter or collection (`node.crdt.changes`). A put that has any has no `value` and no
+    `operation`."""
     condition: Annotated[int, Meta(ge=ALWAYS, le=IF_UNCHANGED)] = ALWAYS
-    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since the `context`. Only in a `conflicts=none` bucket."""
+    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since `context` was read. It needs a `conflicts=none` bucket."""
     expiry_ms: Count = 0
-    """Unix milliseconds. If it is set, it takes the place of `ttl_ms`."""
+    """When the value expires, in Unix milliseconds. If it is not 0, it overrides `ttl_ms`."""
 
     def lifetime(self, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
-        """The `kind` and the `expiry_ms` of the value that it puts."""
+        """The `Sibling.kind` and `Sibling.expiry_ms` of the new value."""
         if self.expiry_ms:
             return VALUE, self.expiry_ms
         ttl_ms = self.ttl_ms
@@ -71,22 +72,22 @@ class PutRequest(PlainPutRequest, frozen=True):
         return BY_BUCKET, (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
 
     age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
-    """If it is `repeated`: how long before the start of `timeout_ms` the first attempt was sent."""
+    """For a `repeated` put, how long before this attempt the first one was sent."""
     delivery: Delivery | None = None
-    """Set by the node that forwards it."""
+    """Set by the node that forwards a write in a `conflicts=none` bucket."""
     step: Step | None = None
-    """It belongs to a transaction (`node.transactions.protocol`)."""
+    """Set if the put is a step of a transaction (`node.transactions.protocol`)."""
     keeps_expiry: bool = False
-    """With a context: the lifetime is the one that was read, and concurrent changes of it apply
+    """True if the value keeps the TTL that was read with `context`, including concurrent changes of that TTL
     (`node.expiry.kept_expiry`)."""
     origin_node: OriginNode | None = None
-    """It must learn what the request takes before that is stored."""
+    """For a pop or GETDEL, the client's node, which must learn what is taken before the removal is stored."""
     is_requeue: bool = False
-    """It puts back a pop's elements. In an always-writable bucket this node makes their versions, so that a failure of
-    another node cannot lose them."""
+    """True if the put returns items that a pop could not deliver. The client's node then creates their versions itself,
+    so that a failure of another node cannot lose them."""
     lock_token: Count = 0
-    """The token of a claim (`node.leases.move_locks`). The coordinator refuses the `changes` if that claim has
-    lapsed."""
+    """The token of a move's lock (`node.leases.move_locks`). The coordinator refuses `changes` if that lock has
+    expired."""
 
 
 class ForwardPut(ForwardPlainPut, frozen=True, tag=6):

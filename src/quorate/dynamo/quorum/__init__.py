@@ -1,4 +1,7 @@
-"""TODO.
+"""Gets and puts with sloppy quorums (SOSP 2007, §4.5 and §4.6). Read `coordinator` first.
 
-Pure modules: `get_tally`, `messages`, `put_tally`, `requests`, `second_round`.
+A put is acknowledged only when W nodes have stored it, and a get answers only from R. Only replicas can report "not
+found". Every request ends exactly once, as done, not done or unknown.
+
+Pure modules: `get_tally`, `messages`, `put_tally`, `requests`.
 """

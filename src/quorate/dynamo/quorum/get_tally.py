@@ -1,17 +1,11 @@
-"""What the replicas of a key answered to a get, and what follows (SOSP 2007, §4.5).
+"""Decides from the replicas' answers what a get does next (SOSP 2007, §4.5).
 
-One replica, usually the coordinator itself, gives its full record, the others a digest. When R have answered, every
-digest that no full record explains must be fetched in full; then the records are merged by `sync`, and each replica
-whose digest is not the merged record's is behind and wants repair.
+The coordinator contributes its whole record, and the others a digest, so a get usually moves no value between nodes.
+When R have answered, the record behind each unknown digest must be fetched. "Absent" is an answer, and a failure is
+not.
 
-Only a home replica with a whole copy can know that a key has no value. The answer of a fallback, or of a replica that
-is being filled, counts towards R if the answers together hold a value. It never counts towards "not found", which takes
-R replicas that know.
-
-Pure: replies in, a verdict out. "Absent" is an answer (digest 0) and counts towards R; a failure does not.
-Rejected: comparing only the clocks of R full records. It moves R values for each read where one is enough.
-Rejected: to let a tombstone at a fallback prove the absence. It covers what its writer saw, which may have been nothing
-while all home replicas were out of reach.
+Fallbacks and bootstrapping replicas are *incomplete*. Their answers count towards R if some answer has a value, but
+never towards "not found". That holds even for a fallback's tombstone, which may cover none of the replicas' versions.
 """
 
 from __future__ import annotations
@@ -23,14 +17,14 @@ ABSENT_DIGEST: Final = 0
 WAIT: Final = 0
 DONE: Final = 1
 FETCH: Final = 2
-"""R have answered, but some answered with a digest that no full record explains: fetch `unexplained()`."""
+"""R members have answered, but the records behind some digests must be fetched from `unexplained()`."""
 FAIL: Final = 3
 ASK_ANOTHER: Final = 4
 """A replica failed, and one that was not asked yet can take its place."""
 
 
 class GetTally:
-    """Answers to one get. `unasked` are replicas held in reserve, nearest first."""
+    """The answers to one get. `unasked` has the members in reserve, nearest first."""
 
     __slots__ = (
         "answers",
@@ -51,14 +45,15 @@ class GetTally:
         self.unasked = unasked
         self.answers: dict[int, int] = {}
         self.digests: list[int] = []
-        """Each digest that was ever given, once. Nearly always there is one, and then no answers need be compared."""
+        """The distinct digests received so far. There is nearly always just one, and then no answers need to be
+        compared."""
         self.bodies: dict[int, bytes] = {ABSENT_DIGEST: b""}
         self.incomplete: list[int] = []
-        """Members whose answer proves no absence. Empty in a healthy cluster."""
+        """The members whose answers cannot prove "not found". It is empty in a healthy cluster."""
         self.decided = False
 
     def on_answer(self, member: int, digest: int, body: bytes) -> int:
-        """`member` answered with `digest`; `body` is empty if it was not asked in full (or is absent)."""
+        """Count an answer. `body` is empty if only the digest was requested, or if the member has no record."""
         if member in self.awaited:
             self.awaited.remove(member)
         elif member not in self.answers:
@@ -71,7 +66,7 @@ class GetTally:
         return self._verdict()
 
     def on_incomplete(self, member: int, digest: int, body: bytes) -> int:
-        """`member` answered from a copy that is being filled: that counts only if no other member is left to ask."""
+        """Count the answer of a bootstrapping replica, but only if no other member is left to ask."""
         if member in self.incomplete or not (self.unasked or len(self.awaited) > 1):
             self.incomplete.append(member)
             return self.on_answer(member, digest, body)
@@ -80,11 +75,11 @@ class GetTally:
         return self.on_failed(member)
 
     def on_failed(self, member: int) -> int:
-        """`member` cannot answer (damaged, fenced, unreachable), or gave a record that cannot be read."""
+        """Note that `member` cannot answer, or has sent an unreadable record."""
         if member in self.awaited:
             self.awaited.remove(member)
         elif member in self.answers and self.answers[member] not in self.bodies:
-            # It gave a digest and went away before it gave the record: as if it had never answered.
+            # It sent a digest, but failed before sending the record, so its answer is useless.
             del self.answers[member]
         else:
             return WAIT
@@ -98,7 +93,7 @@ class GetTally:
         return FAIL
 
     def pass_over(self, digest: int) -> list[int]:
-        """After DONE: the record with this digest cannot be read. Returns those who gave it, for `on_failed`."""
+        """Undo DONE, because the record with this digest is unreadable. Returns the members that sent it."""
         self.decided = False
         del self.bodies[digest]
         return [member for member, answered in self.answers.items() if answered == digest]
@@ -110,12 +105,11 @@ class GetTally:
         return FAIL
 
     def proves_absence(self) -> bool:
-        """Have R replicas answered that would know if there were a value?"""
+        """True if R complete replicas have answered."""
         return sum(member not in self.incomplete for member in self.answers) >= self.needed_for_absence
 
     def hear_more(self) -> int:
-        """After DONE, if the answers hold no value and prove no absence: another answer is needed, and FAIL if there is
-        none to be had."""
+        """Undo DONE, because the answers neither have a value nor prove that there is none. Returns the next step."""
         if self.unasked:
             self.decided = False
             return ASK_ANOTHER
@@ -123,13 +117,13 @@ class GetTally:
         return FAIL if self.decided else WAIT
 
     def take_unasked(self) -> int:
-        """The next replica in reserve; it is awaited from now on."""
+        """Take the next member from the reserve, and await its answer."""
         member = self.unasked.pop(0)
         self.awaited.append(member)
         return member
 
     def unexplained(self) -> list[int]:
-        """One replica for each digest that no full record explains yet."""
+        """One member for each digest whose record is still missing."""
         first: dict[int, int] = {}
         for member, digest in self.answers.items():
             if digest not in self.bodies:
@@ -137,11 +131,11 @@ class GetTally:
         return list(first.values())
 
     def present_digests(self) -> list[int]:
-        """The digests of the answers that count now, each once."""
+        """The distinct digests of the answers that currently count."""
         return self.digests if len(self.digests) == 1 else list(dict.fromkeys(self.answers.values()))
 
     def behind(self, digest: int) -> list[int]:
-        """The replicas that answered with something else than the merged record's `digest`."""
+        """The members whose answer differs from the merged record with this `digest`."""
         if len(self.digests) == 1 and digest in self.digests:
             return []
         return [member for member, answered in self.answers.items() if answered != digest]

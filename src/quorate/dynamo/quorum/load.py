@@ -1,4 +1,4 @@
-"""What this node is busy with, how its clients fare, and so how much more it takes on."""
+"""Measures a node's load and its clients' latency, and limits further work accordingly (SOSP 2007, §6.5)."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from quorate.dynamo.gossip.peers import Peers
 
 HEDGE_FRACTION: Final = 0.05
 RETRY_FRACTION: Final = 0.05
-"""Extra requests of both kinds together stay below a tenth of the real ones."""
+"""Hedges and retries together add at most a tenth to the requests."""
 
 ROUNDS: Final = 2
-"""Requests may take so many round trips, one after the other."""
+"""The most round trips that an ordinary request needs, one after the other."""
 OBSERVED_UNDER_LOAD: Final = 8
 REQUESTS_PER_TICK: Final = 100
-"""Requests in a tick of `peers.health` above which not all of them are observed."""
+"""With more requests than this in one health check's interval, only one in `OBSERVED_UNDER_LOAD` is timed."""
 
 
 class Load:
-    """Of one node."""
+    """The counters, budgets and limits of one node."""
 
     __slots__ = (
         "_made_before",
@@ -53,11 +53,11 @@ class Load:
         now_ms = ports.clock.monotonic_ms()
         self._peers = peers
         self.in_flight = 0
-        """Clients' requests that have not been answered yet."""
+        """The number of clients' requests that have not been answered yet."""
         self.in_flight_bytes = 0
         self.requests_made = self._made_before = 0
         self.observed_every = 1
-        """One request in so many is observed (see `request_outcomes`)."""
+        """One in this many requests is timed (`request_outcomes`)."""
         self.measures = Measures(now_ms)
         self.traffic = Traffic(now_ms)
         self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
@@ -69,7 +69,7 @@ class Load:
         self.read_latency = LatencyQuantile(10.0)
 
     def observation_weight(self, read: bool) -> int:
-        """Count a request that this node coordinates: for how many requests it stands if it is observed, else 0."""
+        """Count a request. Returns how many requests it represents if it is to be timed, and otherwise 0."""
         self.requests_made += 1
         every = self.observed_every
         if every > 1 and self.requests_made % every:
@@ -80,10 +80,9 @@ class Load:
         return every
 
     def on_answered(self, latency_ms: float, now_ms: float, awaited: Sequence[int]) -> None:
-        """A client's request was answered after `latency_ms`: what overload and background work are judged by.
+        """Adjust the concurrency limit and the rate of background work to the latency of an answered request.
 
-        A request that was late while it waited for one of few suspects says nothing about this node. If most peers
-        are suspects, it is this node that is slow, or cut off. Nor does the way to the member that answered last.
+        Distance and a few suspected peers also cause latency, but do not mean that this node is overloaded.
         """
         distant = self._peers.detector.distant
         if distant and latency_ms > TARGET_MS:
@@ -97,18 +96,18 @@ class Load:
         self.concurrency.on_done(latency_ms, now_ms, self.in_flight + 1)
 
     def tick(self) -> None:
-        """Choose how many requests are observed until the next tick."""
+        """Choose how many requests are timed until the next health check."""
         busy = self.requests_made - self._made_before > REQUESTS_PER_TICK
         self.transfers.share.has_clients = self.requests_made > self._made_before
         self._made_before = self.requests_made
         self.observed_every = OBSERVED_UNDER_LOAD if busy else 1
 
     def get_failed(self, failure: Failure) -> Failure:
-        """Count a get that this node answers with `failure`; returns that."""
+        """Count a failed get in the metrics, and return `failure`."""
         self.measures.gets[failure.kind] += 1
         return failure
 
     def put_failed(self, failure: Failure) -> Failure:
-        """Count a put that this node answers with `failure`; returns that."""
+        """Count a failed put in the metrics, and return `failure`."""
         self.measures.puts[failure.kind] += 1
         return failure

@@ -25,41 +25,42 @@ from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerRepl
 FLAG_FSYNC: Final = 1
 FLAG_LAST_WRITE_WINS: Final = 2
 FLAG_REPLACES_ALL: Final = 8
-"""Of a `Write`: its sibling replaces everything, so a replica that holds anything else reports it."""
+"""The write's new version replaces all others, so a replica that holds another one replies with a `Conflict`."""
 FLAG_CHANGES_ELEMENTS: Final = 16
-"""Of a `Write`: a replica that knows more than the record returns the record that it held."""
+"""The write changes a counter or collection. A replica that holds changes which the write lacks returns its record."""
 FLAG_KEEPS_ELEMENTS: Final = 32
-"""With `FLAG_REPLACES_ALL`: elements that the writer has not seen stay. Set by a put with a context in a
-last-write-wins bucket."""
+"""Limits `FLAG_REPLACES_ALL`: elements that the writer has not read stay. A put with a context in a last-write-wins
+bucket sets it."""
 FLAG_REGISTER: Final = 64
-"""Of a `Write`: the bucket has `conflicts=none`, so the record with the greater ballot wins."""
+"""The bucket has `conflicts=none`, so the record with the greater ballot wins."""
 FLAG_MAJORITY: Final = 128
-"""Of a `FarWrite`: the answer waits for a majority of the replicas, even if w is less."""
+"""In a write from another region: acknowledge only when a majority of this region's replicas has it, even if w is
+less."""
 
 
 class WriteReply(PeerReply, frozen=True, tag=2):
-    """It is done, or why it is not."""
+    """Acknowledges a write, or says in `status` why it was not stored."""
 
     is_light = True
 
 
 class Conflict(PeerReply, frozen=True, tag=56):
-    """Sent instead of a `WriteReply`: the write is stored, but is not the only version, or has lost by its time."""
+    """A full node's reply to a write that it has stored, but beside versions that the coordinator had missed."""
 
     others: Context
-    """The sender's clock, the latest time of the competing versions, and the operations that ended with them. If
-    those include the put's own id, or 0 for a put without one, the put must have no second round."""
+    """The replica's version vector, the latest time of the missed versions, and the retries that they have replaced. If
+    the put's own operation id is among those, the put must not have a second round."""
     held: Body = b""
-    """The record that the sender held before, if the write changes elements. For a put: the sender's
-    clock and its trees with sums, if `others` lacks their marks (`node.pages.conflicts`)."""
+    """For a write of elements, the record that the replica held before. For a put, the roots of a large collection with
+    counters, if `others` cannot describe them (`node.pages.conflicts`)."""
 
 
 class Write(PeerRequest, frozen=True, tag=1):
-    """Sync `body` (a whole record) into the replica's own. Idempotent: also used by read repair.
+    """Asks a replica to merge the whole record `body` into its own. Repeating it is harmless, and read repair uses it
+    too.
 
-    `previous_digest` is the digest of the record that the coordinator added exactly one event of its own to, or
-    `NO_PREVIOUS`: a replica that holds just that record may take `body` as it is, because nothing else could come out
-    of a sync.
+    `previous_digest` is the digest of the record to which the coordinator has added exactly one version, or
+    `NO_PREVIOUS`. A replica that holds that record can store `body` without a merge.
     """
 
     key: StorageKey
@@ -72,7 +73,7 @@ class Write(PeerRequest, frozen=True, tag=1):
 
 
 class ReadReply(PeerReply, frozen=True, tag=4):
-    """`digest` is the xxh3-64 of the canonical body; `body` is empty unless it was asked for in full."""
+    """A replica's answer. `digest` is the hash of the encoded record, and `body` is empty unless it was requested."""
 
     digest: Hash = 0
     body: Body = b""
@@ -81,7 +82,7 @@ class ReadReply(PeerReply, frozen=True, tag=4):
 
 
 class Read(PeerRequest, frozen=True, tag=3):
-    """Ask for a record, or (`full` false) only for its digest."""
+    """Asks a replica for its record, or only for the digest if `full` is False."""
 
     key: StorageKey
     full: bool
@@ -116,7 +117,7 @@ class ForwardPlainPut(PeerRequest, frozen=True, tag=6):
 
 
 class ForwardGet(PeerRequest, frozen=True, tag=5):
-    """A client's get, handed to a replica that coordinates it. A forward is never forwarded again."""
+    """Hands a client's get to a replica, which coordinates it."""
 
     request: GetRequest
 
@@ -124,7 +125,7 @@ class ForwardGet(PeerRequest, frozen=True, tag=5):
 
 
 class HintedWrite(PeerRequest, frozen=True, tag=14):
-    """Keep `body` for `replica`, which cannot be reached, and hand it over when it can (SOSP 2007, §4.6)."""
+    """Asks a fallback to store `body` as a hint for the unreachable `replica` (SOSP 2007, §4.6)."""
 
     replica: Number
     key: StorageKey
@@ -137,7 +138,7 @@ class HintedWrite(PeerRequest, frozen=True, tag=14):
 
 
 class HintedRead(PeerRequest, frozen=True, tag=15):
-    """Ask a fallback for what it holds of `key` for any home. Answered by a `ReadReply`."""
+    """Asks a fallback for the merge of its hints for `key`."""
 
     write_replicas: ReplicaNumbers
     key: StorageKey

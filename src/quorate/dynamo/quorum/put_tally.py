@@ -1,24 +1,14 @@
-"""Who has acknowledged a put, and is it decided? (SOSP 2007, §4.5)
+"""Counts the acknowledgements of a put, and decides whether it has succeeded (SOSP 2007, §4.5).
 
-Pure: replies in, a verdict out; the coordinator does what the verdict says. A verdict other than WAIT is given once.
+A put succeeds when W nodes have acknowledged it, and fails as soon as that has become impossible. Acknowledgements are
+counted by member, so a duplicated message does not count twice.
 
-*A steady ring*: W of the nodes that were asked make the put.
+While a partition moves, it has two *sides*: its old and its new replicas. The put then needs W on each. A fallback
+counts for the sides of the replica that it stands in for.
 
-*Two sides*, while a plan moves the partition (`ring/joint.py`): W of each are needed, of each its own W where the plan
-changes that. Each node that is asked has a *home*: itself, or the one whose fallback it is; what it acknowledges
-counts for every side of that home, so for both if the home is a replica before and after. As in a steady ring, it is
-copies on distinct nodes that count: a slow home and its fallback are two.
-
-Where a home of one side is gone and every possible fallback is a home of the other side (three nodes, a fourth
-that joins, and one of the two is down), that side *borrows*: a copy that counts only for the other side counts for it,
-one for each home that is gone and has its hint somewhere. These are still copies on W distinct nodes, with hints on
-their way to those that lack it, which is what a sloppy quorum is; a strict put borrows nothing.
-
-Invariants: `acknowledged + len(awaited) + len(failed)` is the number of nodes asked; a put fails as soon as those that
-may still answer cannot make up W, of one side if there are two, and not before.
-Rejected: counting replies without names. A duplicate ack (a retried frame) must not count twice, and an error has to
-say which replicas did not answer. One set of counters for both cases: nearly all puts are of the first kind, and pay
-for nothing else.
+In a small cluster, every possible fallback of an unreachable replica may be a replica of the other side. The first side
+then *borrows* that copy, one for each unreachable replica. The put is still on W distinct nodes, and hints exist for
+the rest. A strict put borrows nothing.
 """
 
 from __future__ import annotations
@@ -32,7 +22,8 @@ FAIL: Final = 2
 
 
 class PutTally:
-    """Acks of one put. `awaited` are the replicas that have not answered yet, this node included."""
+    """The acknowledgements of one put. `awaited` has the nodes that have not answered yet, including the
+    coordinator."""
 
     __slots__ = ("acknowledged", "awaited", "decided", "failed", "joint", "needed")
 
@@ -44,10 +35,10 @@ class PutTally:
         self.failed: list[int] = []
         self.decided = False
         self.joint: JointPutTally | None = None
-        """Set it if there are two sides: then that decides."""
+        """Set while the partition has two sides. It then decides in place of this tally."""
 
     def on_acknowledged(self, member: int) -> int:
-        """`member` holds the value durably. SUCCEED when that makes W."""
+        """Count a durable copy at `member`. Returns SUCCEED if that makes W."""
         if member not in self.awaited:
             return WAIT
         self.awaited.remove(member)
@@ -60,7 +51,7 @@ class PutTally:
         return WAIT
 
     def on_failed(self, member: int) -> int:
-        """`member` refused or cannot be reached. FAIL when W can no longer be made."""
+        """Note that `member` has refused or cannot be reached. Returns FAIL if W has become impossible."""
         if member not in self.awaited:
             return WAIT
         self.awaited.remove(member)
@@ -72,25 +63,25 @@ class PutTally:
             return FAIL
         return WAIT
 
-    def await_also(self, member: int, home: int) -> None:
-        """`member` was asked to be the fallback of `home`, which is slow or gone (sloppy quorum, §4.6)."""
+    def await_also(self, member: int, replica: int) -> None:
+        """Also await `member`, which was asked as the fallback of `replica`."""
         assert member not in self.awaited
         self.awaited.append(member)
         if self.joint is not None:
-            self.joint.await_also(member, home)
+            self.joint.await_also(member, replica)
 
-    def lend(self, home: int) -> int:
-        """`home` is gone, and no fallback is left for it: with two sides, its own may borrow."""
-        if self.joint is None or home in self.joint.gone:
+    def lend(self, replica: int) -> int:
+        """Let the sides of `replica` borrow a copy, because it is unreachable and has no fallback."""
+        if self.joint is None or replica in self.joint.gone:
             return WAIT
-        return self._by_sides(self.joint.lend(home))
+        return self._by_sides(self.joint.lend(replica))
 
     def _by_sides(self, verdict: int) -> int:
         self.decided = self.decided or verdict != WAIT
         return verdict
 
     def on_deadline(self) -> int:
-        """Time is up: whoever has not answered counts as failed."""
+        """Returns FAIL, unless the put was decided before."""
         if self.decided:
             return WAIT
         self.decided = True
@@ -99,12 +90,12 @@ class PutTally:
         return FAIL
 
     def missing(self) -> list[int]:
-        """Replicas that did not acknowledge, for the error message."""
+        """The nodes that have not acknowledged, for the error message."""
         return self.failed + self.awaited
 
 
 class JointPutTally:
-    """What the two sides have. `awaited` (node → home) are the nodes that have not answered yet, this one included."""
+    """Counts copies for each of two sides. `awaited` maps each unanswered node to the replica that it counts for."""
 
     __slots__ = ("acknowledged", "awaited", "borrowed", "decided", "elsewhere", "gone", "needed", "sides")
 
@@ -115,36 +106,35 @@ class JointPutTally:
         asked: Mapping[int, int],
         gone: Sequence[int] = (),
     ) -> None:
-        """`needed`: by side. `gone`: homes without a fallback, whose hints are kept."""
+        """`needed` has the W of each side, and `gone` the unreachable replicas that have no fallback."""
         assert len(needed) == len(sides) and min(needed) >= 1
         self.needed = needed
         self.sides = sides
         self.awaited = dict(asked)
         self.acknowledged = [0] * len(sides)
         self.elsewhere = [0] * len(sides)
-        """For each side: copies that are for homes of the other side alone."""
-        self.borrowed = [sum(home in side for home in gone) for side in sides]
-        """For each side: how many of those it may count."""
+        """For each side, the number of copies that count only for the other side."""
+        self.borrowed = [sum(replica in side for replica in gone) for side in sides]
+        """For each side, how many of the other side's copies it may count."""
         self.gone = list(gone)
-        """Homes without a fallback."""
         self.decided = False
 
     def on_acknowledged(self, member: int) -> int:
-        """`member` holds the value durably. SUCCEED when that makes W of every side."""
-        home = self.awaited.pop(member, None)
-        if home is None:
+        """Count a durable copy at `member`. Returns SUCCEED if every side now has W."""
+        replica = self.awaited.pop(member, None)
+        if replica is None:
             return WAIT
         for index, side in enumerate(self.sides):
-            counts = home in side
+            counts = replica in side
             self.acknowledged[index] += counts
-            self.elsewhere[index] += not counts and home != 0
+            self.elsewhere[index] += not counts and replica != 0
         return self._judged()
 
-    def lend(self, home: int) -> int:
-        """`home` is gone, and no fallback is left for it. SUCCEED if what there is makes W of every side now."""
-        self.gone.append(home)
+    def lend(self, replica: int) -> int:
+        """Let the sides of `replica` borrow a copy. Returns SUCCEED if every side now has W."""
+        self.gone.append(replica)
         for index, side in enumerate(self.sides):
-            self.borrowed[index] += home in side
+            self.borrowed[index] += replica in side
         return self._judged()
 
     def _judged(self) -> int:
@@ -154,16 +144,16 @@ class JointPutTally:
         return SUCCEED
 
     def _makes(self, index: int, write_replicas: Iterable[int]) -> bool:
-        """Would this side have W if nodes acknowledged for `write_replicas` as well?"""
+        """True if side `index` would have W with further copies for `write_replicas`."""
         side = self.sides[index]
         counting, other = self.acknowledged[index], self.elsewhere[index]
-        for home in write_replicas:
-            counting += home in side
-            other += home not in side and home != 0
+        for replica in write_replicas:
+            counting += replica in side
+            other += replica not in side and replica != 0
         return counting + min(self.borrowed[index], other) >= self.needed[index]
 
     def on_failed(self, member: int) -> int:
-        """`member` refused or cannot be reached. FAIL when some side can no longer make up W."""
+        """Note that `member` has refused or cannot be reached. Returns FAIL if some side can no longer reach W."""
         if self.awaited.pop(member, None) is None:
             return WAIT
         if self.decided or self.possible():
@@ -171,11 +161,11 @@ class JointPutTally:
         self.decided = True
         return FAIL
 
-    def await_also(self, member: int, home: int) -> None:
-        """`member` was asked to be the fallback of `home`, which is slow or gone (sloppy quorum, SOSP 2007, §4.6)."""
+    def await_also(self, member: int, replica: int) -> None:
+        """Also await `member`, which was asked as the fallback of `replica`."""
         assert member not in self.awaited
-        self.awaited[member] = home
+        self.awaited[member] = replica
 
     def possible(self) -> bool:
-        """May every side still get its W? If not at the start, nothing need be sent."""
+        """True if every side can still reach W."""
         return all(self._makes(index, self.awaited.values()) for index in range(len(self.sides)))

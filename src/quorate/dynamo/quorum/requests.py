@@ -29,9 +29,9 @@ class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     bucket: Bucket
     key: Key
     r: Small = 0
-    """Replicas that must answer; 0: as the bucket says."""
+    """The number of replicas that must answer. 0 selects the bucket's `r`."""
     timeout_ms: WaitMs = 0
-    """0: the default of `limits.REQUEST_TIMEOUT_DEFAULT_MS`."""
+    """0 selects the node's default time limit."""
 
 
 class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -57,35 +57,34 @@ class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A typed value: `node.crdt.elements` reads it."""
+    """A hash, set, sorted set, list or stream in the result of a get. Only a full node returns one (`node.crdt`)."""
 
     elements: Elements
-    """Live ones, all of one type; there is at least one."""
+    """The live elements. There is at least one, and all have the same type."""
     expiry_ms: Count = 0
-    """Unix milliseconds; 0: never."""
+    """When the collection expires, in Unix milliseconds, or 0 for never."""
     time: Count = 0
-    """HLC time of the last change."""
+    """The hybrid logical time of the last change."""
     kind: Count = VALUE
-    """As a sibling's: it tells where the lifetime comes from."""
+    """Says whether the TTL comes from a command or from the bucket, as `Sibling.kind` does."""
     hidden_before: Count = 0
-    """If it is paged: elements from before this HLC time have expired."""
+    """In a paged collection, the elements from before this hybrid logical time have expired."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
-    """If it is paged: what readers subtract from its sums (`node.crdt.sums`)."""
+    """In a paged collection, the resets that readers subtract from its counters (`node.crdt.sums`)."""
 
     @property
     def is_paged(self) -> bool:
-        """Then its only element stands for pages, and tells only the type. `data.types.elements.look` reads the
-        members."""
+        """True if the members are stored in pages. `elements` then has only a reference to them."""
         return type(self.elements[0].value) is Paged
 
 
 class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
-    """What R replicas hold together: siblings, or a collection, or nothing (`context` is not empty if there was a
-    delete)."""
+    """The merged answers of R replicas: siblings, a collection, or nothing. After a delete, `context` covers the
+    tombstone."""
 
     context: Context
     siblings: list[Sibling]
-    """Live ones only: no tombstones, none expired, a retried write once; the oldest first."""
+    """The concurrent values, oldest first, without tombstones and expired values."""
     collection: Collection | None = None
 
     @property
@@ -94,7 +93,7 @@ class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
 
     @property
     def own_expiry_ms(self) -> int:
-        """The expiry that a command has given to the key (0: never); -1: it has the bucket's, or none."""
+        """The expiry that a command has set on the key, 0 if a command has made it permanent, and otherwise -1."""
         if not self.found:
             return -1
         value = self.collection or self.siblings[-1]
@@ -102,22 +101,22 @@ class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
 
 
 Outcome = Amount | Body | None
-"""The result of one change."""
+"""The result of one change of an element."""
 Outcomes = Annotated[tuple[Outcome, ...], Meta(max_length=CHANGES_MAX)]
 
 
 class PutResult(msgspec.Struct, array_like=True, frozen=True, tag=2, gc=False):
-    """W replicas have it. `context` covers the new value and what it has replaced."""
+    """The result of a put that W nodes have stored. `context` covers the new version and those that it has replaced."""
 
     context: Context
     siblings: Count
-    """How many siblings, tombstones included, the coordinator holds now; more than 1: a conflict exists."""
+    """The number of siblings at the coordinator, including tombstones. More than 1 means a conflict."""
     outcomes: Outcomes = ()
-    """What became of each change of an element."""
+    """One result for each change of an element."""
     done: bool = True
-    """False: the request's condition is not met, and nothing was changed."""
+    """False if the request's condition was not met, so that nothing was changed."""
     before: GetResult | None = None
-    """What the key held, if it is not `done`, or if only the lifetime was changed."""
+    """What the key held before. It is set if the put is not `done`, or has changed only the TTL."""
 
 
 PutReply = Callable[[PutResult | Failure], None]

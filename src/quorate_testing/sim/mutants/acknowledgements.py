@@ -6,13 +6,13 @@ import inspect
 from typing import Any
 
 from quorate.dynamo.quorum import coordinator
+from quorate.dynamo.quorum.forward_target import ForwardTarget
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_tally import FAIL, WAIT, JointPutTally
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.versions.records import RecordStore
 from quorate.net.messages import Status
 from quorate.net.requests import RequestTable
-from quorate.node.node import Node
 from quorate.storage.commit_queue import CommitQueue
 from quorate_testing.sim.faults import ONE_DOWN
 from quorate_testing.sim.mutants.patches import Patches
@@ -148,7 +148,7 @@ def nobody_stands_in(patches: Patches) -> None:
     "covers it",
 )
 def a_forward_that_comes_twice_is_done_twice(patches: Patches) -> None:
-    patches.replace(Node, "_first_of", lambda self, member, number: True)
+    patches.replace(ForwardTarget, "_is_new", lambda self, member, number: True)
 
 
 @mutant(
@@ -166,7 +166,7 @@ def expired_requests_are_done(patches: Patches) -> None:
 
     for name in ("on_write", "on_hinted_write"):
         without_age(Replica, name)
-    without_age(Node, "_on_forward")
+    without_age(ForwardTarget, "on_forward")
 
 
 @mutant(

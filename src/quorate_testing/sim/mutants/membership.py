@@ -7,6 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.forward_target import ForwardTarget
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
 from quorate.dynamo.ring.transition import Stage
@@ -14,7 +15,6 @@ from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans import advance, driver
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
-from quorate.node.node import Node
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.sweep import Sweep
 from quorate_testing.sim.faults import MEMBERSHIP
@@ -101,7 +101,7 @@ def ignore_ring_versions(patches: Patches) -> None:
     for name in ("on_write", "on_hinted_write", "on_hinted_read", "on_read"):
         as_of_now(Replica, name, lambda self: self._view)
     as_of_now(Scanner, "on_scan", lambda self: self._view)
-    as_of_now(Node, "_on_forward", lambda self: self.view)
+    as_of_now(ForwardTarget, "on_forward", lambda self: self._parts.view)
     for name in ("_answer", "_obey"):
         as_of_now(TombstoneCollector, name, lambda self: self._view)
     for name in ("on_tree_roots", "on_tree_sums", "on_leaf_keys"):

@@ -1,0 +1,104 @@
+"""The smallest complete Dynamo node: the paper's parts, on a ring that never changes.
+
+It serves gets and puts of opaque values, keeps siblings, hands off hints, and repairs with Merkle trees. The server
+runs `node.node`, which assembles subclasses of the same parts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate import __version__
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Cause, ReadOnlyMode
+from quorate.dynamo.gossip import gossip
+from quorate.dynamo.gossip import messages as gossip_messages
+from quorate.dynamo.gossip.gossiper import GossipRounds
+from quorate.dynamo.gossip.health import Health
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.hints.handoff import Handoff
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum import messages as quorum_messages
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.forward_target import ForwardTarget
+from quorate.dynamo.quorum.jobs import Get, Put
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import ForwardGet, ForwardPlainPut, ForwardReply
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.quorum.requests import GetReply, GetRequest, GetResult, PlainPutRequest, PutReply, PutResult
+from quorate.dynamo.repair import messages as repair_messages
+from quorate.dynamo.repair.anti_entropy import AntiEntropy
+from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.ring.local_ring import LocalRing
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.codec import Codec
+
+CODEC = Codec(gossip, gossip_messages, quorum_messages, repair_messages)
+
+
+class DynamoNode:
+    """One member of the ring in `view`. The transport calls `on_message`, `on_connected` and `on_disconnected`."""
+
+    def __init__(self, ports: Ports, view: ClusterView) -> None:
+        read_only_mode, rings = ReadOnlyMode(), LocalRing(view)
+        peers = Peers(ports, read_only_mode, view)
+        load = Load(ports, peers)
+        storage = Storage(ports, read_only_mode, view, load.background, self._on_disk_failed)
+        bootstrap = Bootstrap(ports, view, peers, storage)
+        self.parts = parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
+        self._coordinator = Coordinator(parts)
+        self._handoff = Handoff(parts)
+        self._anti_entropy = AntiEntropy(parts, self._handoff.delivers_to)
+        self._health = Health(ports, peers, load, self._handoff.wake)
+        own = next(member for member in view.ring.members if member.number == ports.number)
+        self.gossip = GossipRounds(ports, rings, own, __version__, lambda: False, lambda member, wall_ms: None)
+        forwarded = ForwardTarget(parts, self._serve_forwarded).on_forward
+        peers.dispatch.register(Replica(parts).handlers())
+        peers.dispatch.register(self.gossip.handlers())
+        peers.dispatch.register(
+            {ForwardGet: forwarded, ForwardPlainPut: forwarded, ForwardReply: peers.dispatch.on_reply}
+        )
+        self.on_message = peers.dispatch.deliver
+
+    def start(self, ready: Callable[[], None]) -> None:
+        """Start the background work. `ready` is called when the node can create versions."""
+        self.parts.storage.trees.start()
+        for part in (self._handoff, self._anti_entropy, self._health, self.gossip):
+            part.start()
+        self.parts.storage.epochs.start(ready)
+
+    def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
+        self._coordinator.get(Get(self.parts.view.bucket(request.bucket), request, reply, remaining_ms))
+
+    def put(self, request: PlainPutRequest, reply: PutReply, remaining_ms: int = 0) -> None:
+        self._coordinator.put(Put(self.parts.view.bucket(request.bucket), request, reply, remaining_ms))
+
+    def on_connected(self, member: int) -> None:
+        self.parts.peers.on_connected(member)
+        self._handoff.wake(member)
+        self._anti_entropy.wake(member)
+
+    def on_disconnected(self, member: int) -> None:
+        peers, now_ms = self.parts.peers, self.parts.ports.clock.monotonic_ms()
+        peers.on_disconnected(member, now_ms)
+        self._handoff.on_disconnected(member)
+        peers.detector.on_disconnected(member, now_ms)
+        peers.requests.on_disconnected(member)
+
+    def _serve_forwarded(
+        self, member: int, number: int, request: GetRequest | PlainPutRequest, remaining_ms: int
+    ) -> None:
+        def reply(result: GetResult | PutResult | Failure) -> None:
+            self.parts.ports.transport.send(member, ForwardReply(number, result))
+
+        if isinstance(request, GetRequest):
+            self.get(request, reply, remaining_ms)
+        else:
+            self.put(request, reply, remaining_ms)
+
+    def _on_disk_failed(self, error: StorageError) -> None:
+        self.parts.storage.commits.failed = True
+        self.parts.read_only_mode.enter(Cause.DISK_FAILED, str(error))

@@ -1,0 +1,60 @@
+"""The receiving end of `forward`: it checks a request that a peer has handed over, and has it coordinated here."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorate.base.errors import CallerError, PeerError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import bucket_name, check_bucket_name, check_key
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum.jobs import partition_of
+from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
+
+FORWARDS_SEEN_MAX: Final = 65_536
+"""How many forwarded writes a node remembers. It is more than can arrive within a request's time limit."""
+
+
+class ForwardTarget:
+    """Calls `serve(member, id, request, remaining_ms)`, which must send the `ForwardReply`."""
+
+    def __init__(self, parts: Parts, serve: Callable[[int, int, Any, int], None]) -> None:
+        self._parts = parts
+        self._serve = serve
+        self._seen: OrderedDict[tuple[int, int], bool] = OrderedDict()
+
+    def on_forward(self, member: int, message: Any, age_ms: float) -> None:
+        parts, request = self._parts, message.request
+        remaining_ms = int(message.remaining_ms - age_ms)
+        if remaining_ms <= 0:
+            parts.ports.count("expired_requests_dropped")
+            return
+        if message.ring_version != parts.view.version:
+            if parts.rings.admits(member, message, age_ms) is None:
+                return
+            bucket = parts.view.bucket(request.bucket)
+            if not bucket.placements[partition_of(bucket, request.bucket, request.key)].coordinates:
+                parts.ports.transport.send(member, ForwardReply(message.id, Failure("stale", "the ring has moved on")))
+                return
+        if type(message) is not ForwardGet and not self._is_new(member, message.id):
+            # The first copy may have been refused. The client then believes that the write was not done.
+            parts.ports.count("forwards_repeated")
+            return
+        try:
+            check_bucket_name(bucket_name(request.bucket))
+            check_key(request.key)
+        except CallerError as error:
+            raise PeerError(f"a peer forwarded a bad request: {error}") from error
+        self._serve(member, message.id, request, remaining_ms)
+
+    def _is_new(self, member: int, number: int) -> bool:
+        """False for a duplicate of a recently forwarded write."""
+        seen = self._seen
+        if (member, number) in seen:
+            return False
+        seen[(member, number)] = True
+        if len(seen) > FORWARDS_SEEN_MAX:
+            seen.popitem(last=False)  # A plain dict would scan all removed entries to find its first.
+        return True
