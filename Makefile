@@ -201,7 +201,7 @@ RESOLVE = $(RELEASE_TOOLS)/bin/uv pip compile --quiet --universal --python-versi
 lock: $(RELEASE_TOOLS)
 	$(RESOLVE) pyproject.toml --extra dev --output-file requirements/dev.txt
 	$(RESOLVE) pyproject.toml --constraints requirements/dev.txt --extra compiler --output-file requirements/compiler.txt
-	$(RESOLVE) pyproject.toml --constraints requirements/dev.txt --output-file requirements/runtime.txt
+	$(RESOLVE) pyproject.toml --extra s3 --constraints requirements/dev.txt --output-file requirements/runtime.txt
 	$(RESOLVE) --group installer --output-file requirements/installer.txt
 	$(RESOLVE) --group release --output-file requirements/release.txt
 

@@ -19,13 +19,16 @@ from quorate.base.ranges import CLOCKS_APART_MAX_MS
 from quorate.dynamo.gossip.gossip import (
     ROUND_INTERVAL_MS,
     Gossip,
+    GossipDigest,
     GossipMessage,
+    GossipStates,
     GossipSyn,
     MemberFacts,
     RingRank,
     next_generation,
 )
 from quorate.dynamo.ring.local_ring import LocalRing
+from quorate.net.dispatch import Handler
 from quorate.storage.documents import load_whole, sealed
 
 log = logging.getLogger(__name__)
@@ -69,7 +72,10 @@ class GossipRounds:
         self._gossip.set_ring(rank, {member.number: member.id for member in ring.members})
         self._gossip.announce(self._facts())
 
-    def on_gossip(self, member: int, message: GossipMessage) -> None:
+    def handlers(self) -> dict[type, Handler]:
+        return dict.fromkeys((GossipSyn, GossipDigest, GossipStates), self.on_gossip)
+
+    def on_gossip(self, member: int, message: GossipMessage, age_ms: float = 0.0) -> None:
         """Handle a gossip message from `member`. Raises `PeerError` if it is malformed."""
         if isinstance(message, GossipSyn):
             self._on_time(member, message.wall_ms)

@@ -40,6 +40,7 @@ class Peers:
         self.requests = RequestTable(ports.clock, ports.scheduler, ports.rng, self.on_stall, self._check_silence)
         checks = Checks(view.ring.partitions, ports.clock, lambda: view.ring.last_number)
         self.dispatch = Dispatch(self.requests.pending, checks)
+        self.dispatch.register({Probe: self.on_probe, ProbeReply: self.dispatch.on_reply})
 
     @property
     def count(self) -> int:

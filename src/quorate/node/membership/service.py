@@ -9,7 +9,6 @@ from quorate.base.errors import PeerError
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip import gossip as gossiped
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.quorum.load import Load
@@ -165,7 +164,7 @@ class RingService:
             return lambda member, message, age_ms: handler(member, message)
 
         rings, decisions, recovery = self._rings, self.decisions, self._recovery
-        gossip, voted = plain(self.gossip.on_gossip), plain(decisions.on_reply)
+        voted = plain(decisions.on_reply)
         return {
             consensus.Prepare: plain(decisions.on_prepare),
             consensus.Accept: plain(decisions.on_accept),
@@ -176,9 +175,7 @@ class RingService:
             consensus.RingAsk: plain(rings.on_ring_ask),
             consensus.RecoveryQuestion: plain(recovery.on_question),
             consensus.RecoveryAnswer: plain(recovery.on_answer),
-            gossiped.GossipSyn: gossip,
-            gossiped.GossipDigest: gossip,
-            gossiped.GossipStates: gossip,
+            **self.gossip.handlers(),
             StandingAsk: plain(self._plan_driver.on_ask),
             StandingReply: self._on_standing(on_reply),
             ReachableAsk: plain(lambda member, message: on_reachable_ask(self._ports, self._peers, member, message)),
