@@ -104,7 +104,7 @@ function onKey(event) {
     history.pushState(null, "", "#data");
     showView();
   }
-  (byId("table-view").hidden ? byId("search-prefix") : byId("query-key-0"))?.focus();
+  (byId("table-view").hidden ? byId("search-prefix") : byId("query-keys").querySelector("input"))?.focus();
 }
 
 setUpBrowser();
