@@ -20,6 +20,11 @@ x-node: &node
   environment:
     QUORATE_SECRET: ${QUORATE_SECRET:?set it in deploy/.env, see docs/operate/containers.md}
     QUORATE_PASSWORD: ${QUORATE_PASSWORD:?set it in deploy/.env, see docs/operate/containers.md}
+    # For backups in S3. Those that deploy/.env does not set stay unset.
+    AWS_ACCESS_KEY_ID:
+    AWS_SECRET_ACCESS_KEY:
+    AWS_REGION:
+    AWS_ENDPOINT_URL:
   restart: unless-stopped
   stop_grace_period: 30s
   read_only: true
@@ -44,6 +49,26 @@ services:
     hostname: n3
     ports: ["127.0.0.1:7403:7401", "127.0.0.1:7503:7501"]
     volumes: ["n3:/var/lib/quorate"]
+  # Backs up to BACKUP_TO when it starts, and then daily. After a failure, it tries again in ten minutes.
+  backup:
+    <<: *node
+    profiles: [backup]
+    depends_on: [n1, n2, n3]
+    entrypoint: [sh, -c]
+    command:
+      - |
+        : "$${BACKUP_TO:?set it to s3://BUCKET/PREFIX in deploy/.env}"
+        while :; do
+          quorate backup "$$BACKUP_TO" --keep "$$BACKUP_KEEP"
+          case $$? in 0 | 5) sleep 86400 ;; *) sleep 600 ;; esac
+        done
+    environment:
+      QUORATE_NODE: n1:7401,n2:7401,n3:7401
+      QUORATE_PASSWORD: ${QUORATE_PASSWORD:?set it in deploy/.env, see docs/operate/containers.md}
+      BACKUP_TO: ${BACKUP_TO:-}
+      BACKUP_KEEP: ${BACKUP_KEEP:-7}
+    init: true
+    healthcheck: {disable: true}
 
 volumes:
   n1:

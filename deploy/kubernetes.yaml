@@ -1,18 +1,33 @@
-# A cluster of three nodes. docs/operate/containers.md shows how to install it, and how to add nodes.
-#
-# Nodes are known by the names of their pods, so they may get new addresses at any time. A pod that comes back with an
-# empty volume gets its place in the cluster back, and the other nodes fill it.
-#
-# To encrypt the connections of clients, mount a certificate, add --tls-certificate, and let the probes use `scheme:
-# HTTPS`: see docs/operate/tls.md.
-
+# A cluster of three nodes, for installation without Helm. docs/operate/containers.md shows how to install it.
+# Generated from deploy/helm by `python -m tools.kubernetes`. Do not edit.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: quorate
+  labels: {app.kubernetes.io/name: quorate}
+spec:
+  # When machines are drained, only one node is down at a time.
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: quorate}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: quorate
+  labels: {app.kubernetes.io/name: quorate}
+data:
+  # The list is not in the StatefulSet, so that a new number of replicas restarts no pod.
+  peers: quorate-0.quorate:7601,quorate-1.quorate:7601,quorate-2.quorate:7601
+---
 apiVersion: v1
 kind: Service
 metadata:
   name: quorate
   labels: {app.kubernetes.io/name: quorate}
 spec:
-  # No address of its own: clients and nodes connect to the pods by name.
+  # This Service only gives each pod a name, so pods can move to other addresses.
   clusterIP: None
   # The nodes have to find each other before any of them is ready.
   publishNotReadyAddresses: true
@@ -22,16 +37,18 @@ spec:
     - {name: http, port: 7501}
     - {name: peers, port: 7601}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
+apiVersion: v1
+kind: Service
 metadata:
-  name: quorate
+  name: quorate-client
   labels: {app.kubernetes.io/name: quorate}
 spec:
-  # Drained machines give back one node before they take the next one.
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: quorate}
+  # This Service is for clients. It leads only to nodes that are ready.
+  type: ClusterIP
+  selector: {app.kubernetes.io/name: quorate}
+  ports:
+    - {name: redis, port: 7401}
+    - {name: http, port: 7501}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -43,7 +60,7 @@ spec:
   replicas: 3
   # The first start needs all nodes at the same time. Updates still restart one pod after the other.
   podManagementPolicy: Parallel
-  # An updated node has to stay ready for as long before the next one is restarted.
+  # An updated node must stay ready for this long before the next one is restarted.
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: quorate}
@@ -51,16 +68,16 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: quorate}
     spec:
-      # A machine with two nodes would take two of a key's three replicas with it.
+      # Losing a machine with two nodes could lose two of a key's three replicas.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: quorate}
+      terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 7401
@@ -71,18 +88,37 @@ spec:
       containers:
         - name: quorate
           image: quorate
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           args:
             - start
+            - --name=$(POD)
+            - --host=$(POD)
             - --data=/var/lib/quorate
-            - --peers=quorate-0.$(DOMAIN):7601,quorate-1.$(DOMAIN):7601,quorate-2.$(DOMAIN):7601
+            - --peers=$(PEERS)
+            - --peer-advertise=$(POD).quorate:7601
+            - --client-advertise=$(POD).$(DOMAIN):7401
+            - --http-advertise=$(POD).$(DOMAIN):7501
+            - --peer-listen=0.0.0.0:7601
+            - --client-listen=0.0.0.0:7401
             - --http-listen=0.0.0.0:7501
             - --log-format=json
           env:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - {name: DOMAIN, value: quorate.$(NAMESPACE).svc}
+            - name: DOMAIN
+              value: quorate.$(NAMESPACE).svc
+            - name: QUORATE_NODE
+              value: quorate-0.$(DOMAIN):7401,quorate-1.$(DOMAIN):7401,quorate-2.$(DOMAIN):7401
+            - name: QUORATE_PASSWORD
+              valueFrom: {secretKeyRef: {name: quorate, key: QUORATE_PASSWORD}}
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: PEERS
+              valueFrom: {configMapKeyRef: {name: quorate, key: peers}}
           envFrom:
-            # QUORATE_SECRET and QUORATE_PASSWORD
             - secretRef: {name: quorate}
           ports:
             - {name: redis, containerPort: 7401}
@@ -90,27 +126,30 @@ spec:
             - {name: peers, containerPort: 7601}
           # Opening a large store after a crash takes time.
           startupProbe:
-            httpGet: {path: /healthz, port: http}
+            httpGet: {path: /healthz, port: http, scheme: HTTP}
             periodSeconds: 5
             failureThreshold: 120
           livenessProbe:
-            httpGet: {path: /healthz, port: http}
+            httpGet: {path: /healthz, port: http, scheme: HTTP}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz, port: http, scheme: HTTP}
             periodSeconds: 5
             timeoutSeconds: 3
           resources:
-            requests: {cpu: 500m, memory: 1Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        # `quorate restore` downloads a backup from S3 to this folder.
+        - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -15,6 +15,7 @@ from typing import Final
 import pytest
 
 from tests.free_ports import free_ports
+from tests.unit.repository.manifests import ALL_FEATURES, helm
 
 MANIFESTS: Final = Path(__file__).parents[2] / "deploy" / "kubernetes.yaml"
 PROGRAMS: Final = ("etcd", "kube-apiserver", "kubectl", "openssl")
@@ -76,4 +77,14 @@ def test_kubernetes_accepts_the_manifests(kubectl: Kubectl) -> None:
     assert kubectl("label", "namespace", "shop", strict).returncode == 0
     applied = kubectl("apply", "--namespace=shop", "--dry-run=server", "--validate=strict", f"--filename={MANIFESTS}")
     assert (applied.returncode, applied.stderr) == (0, "")
-    assert len(applied.stdout.splitlines()) == 3
+    assert len(applied.stdout.splitlines()) == 5
+
+
+@pytest.mark.needs("helm")
+def test_kubernetes_accepts_the_chart_with_all_features(kubectl: Kubectl, tmp_path: Path) -> None:
+    """Except the PodMonitor, whose kind only the Prometheus Operator defines."""
+    (tmp_path / "all.yaml").write_text(helm("template", "quorate", **{**ALL_FEATURES, "podMonitor": {}}).stdout)
+    assert kubectl("label", "namespace", "default", "pod-security.kubernetes.io/warn=restricted").returncode == 0
+    applied = kubectl("apply", "--dry-run=server", "--validate=strict", f"--filename={tmp_path / 'all.yaml'}")
+    assert (applied.returncode, applied.stderr) == (0, "")
+    assert len(applied.stdout.splitlines()) == 8

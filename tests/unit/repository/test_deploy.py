@@ -9,14 +9,17 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from string import Template
 from typing import Any, Final
 
 import pytest
 import yaml
 
 from quorate.cli.nodes.start import configuration_of, start_command
+from quorate.cli.recovery.backup import create_command
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.process import FILES_WANTED
+from tests.unit.repository.manifests import Manifests
 
 ROOT: Final = Path(__file__).parents[3]
 DEPLOY: Final = ROOT / "deploy"
@@ -37,16 +40,13 @@ def by_systemd() -> list[str]:
 
 def by_compose() -> list[str]:
     services = yaml.safe_load(COMPOSE.read_text())["services"]
-    commands = [service["command"] for service in services.values()]
+    commands = [service["command"] for name, service in services.items() if name != "backup"]
     assert all(command == commands[0] for command in commands)
     return list(commands[0])
 
 
 def by_kubernetes() -> list[str]:
-    *_, stateful_set = yaml.safe_load_all(KUBERNETES.read_text())
-    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
-    domain = next(variable["value"] for variable in container["env"] if variable["name"] == "DOMAIN")
-    return [text.replace("$(DOMAIN)", domain).replace("$(NAMESPACE)", "shop") for text in container["args"]]
+    return Manifests(KUBERNETES.read_text()).node(0).arguments
 
 
 def by_install_page() -> list[str]:
@@ -73,7 +73,8 @@ def test_a_node_accepts_how_it_is_started(started: Any, monkeypatch: pytest.Monk
     assert configuration.data == "/var/lib/quorate"
     assert configuration.secret and configuration.password
     if started is by_kubernetes:
-        assert configuration.peers == [f"quorate-{pod}.quorate.shop.svc:7601" for pod in range(3)]
+        assert configuration.peers == [f"quorate-{pod}.quorate:7601" for pod in range(3)]
+        assert configuration.client_advertise == "quorate-0.quorate.shop.svc:7401"
     elif started is not by_systemd:
         assert len(configuration.peers) == 3
 
@@ -84,11 +85,27 @@ def test_services_allow_the_open_files_that_a_node_wants() -> None:
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
-def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    unit = tmp_path / UNIT.name
-    unit.write_text(UNIT.read_text().replace("/opt/quorate/bin/quorate", sys.executable))
-    verified = run("systemd-analyze", "verify", str(unit))
+def test_systemd_accepts_the_units(tmp_path: Path) -> None:
+    for unit in (*DEPLOY.glob("*.service"), *DEPLOY.glob("*.timer")):
+        (tmp_path / unit.name).write_text(unit.read_text().replace("/opt/quorate/bin/quorate", sys.executable))
+    verified = run("systemd-analyze", "verify", *map(str, tmp_path.iterdir()))
     assert (verified.returncode, verified.stderr) == (0, "")
+
+
+def test_the_timer_runs_a_valid_backup_command() -> None:
+    settings = dict(re.findall(r"^(\w+)=(.*)$", (DEPLOY / "quorate-backup.service").read_text(), re.MULTILINE))
+    variables = dict(one.split("=") for one in settings["Environment"].split())
+    _, name, *arguments = Template(settings["ExecStart"]).substitute(variables).split()
+    options = create_command.make_context(name, arguments).params
+    assert (name, options["folder"], options["keep"]) == ("backup", Path(unit_setting("ReadWritePaths")[1:]), 7)
+
+
+@pytest.mark.parametrize(("code", "pause_s"), [(0, 86_400), (5, 86_400), (1, 600)])
+def test_compose_repeats_a_failed_backup_sooner(code: int, pause_s: int) -> None:
+    (script,) = yaml.safe_load(COMPOSE.read_text())["services"]["backup"]["command"]
+    stand_ins = f'quorate() {{ echo "$@"; return {code}; }}; sleep() {{ echo "$@"; exit; }}\n'
+    done = run("sh", "-c", stand_ins + script.replace("$$", "$"), BACKUP_TO="s3://bucket/x", BACKUP_KEEP="7")
+    assert done.stdout.splitlines() == ["backup s3://bucket/x --keep 7", str(pause_s)]
 
 
 def run(*command: str, **environment: str) -> subprocess.CompletedProcess[str]:

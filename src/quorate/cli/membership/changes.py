@@ -74,12 +74,17 @@ def _whom(name: str | None, region: str | None) -> dict[str, str]:
     return {"node": name}
 
 
-@click.command("join", epilog="\b\nExamples:\n  quorate join n4\n  quorate join n4 --yes --json")
-@click.argument("name", metavar="NODE", required=False)
+def _each(names: tuple[str, ...], change: Callable[[str | None], int]) -> int:
+    """Run `change` for each node, or once without a name. Stop at the first failure, and return its exit code."""
+    return next(filter(None, map(change, names or [None])), OK)
+
+
+@click.command("join", epilog="\b\nExamples:\n  quorate join n4\n  quorate join n4 n5 --yes")
+@click.argument("names", metavar="NODE…", nargs=-1)
 @_region_option
 @_change_options
-def join_command(name: str | None, region: str | None, **how: Any) -> int:
-    """Add NODE to the cluster.
+def join_command(names: tuple[str, ...], region: str | None, **how: Any) -> int:
+    """Add NODE to the cluster, or several nodes one after the other.
 
     First start it with `quorate start --name NODE --join HOST:PEERPORT`. `quorate members` then lists it as a
     candidate. Reads and writes continue during the change.
@@ -87,16 +92,16 @@ def join_command(name: str | None, region: str | None, **how: Any) -> int:
     To add all workers of a host, use the host's name: n4 for n4.1 and n4.2. `leave`, `replace`, `weight` and `force`
     accept it too.
     """
-    return _change({"kind": "join", **_whom(name, region)}, **how)
+    return _each(names, lambda name: _change({"kind": "join", **_whom(name, region)}, **how))
 
 
 @click.command("leave", epilog="\b\nExamples:\n  quorate leave n4\n  quorate leave n4 --stopped")
-@click.argument("name", metavar="NODE", required=False)
+@click.argument("names", metavar="NODE…", nargs=-1)
 @_region_option
 @_stopped_options
 @_change_options
-def leave_command(name: str | None, region: str | None, **how: Any) -> int:
-    """Remove NODE: it hands over its data to the other nodes, and then its process ends.
+def leave_command(names: tuple[str, ...], region: str | None, **how: Any) -> int:
+    """Remove NODE: it hands over its data to the other nodes, and then its process ends. Several leave in sequence.
 
     If NODE is down and will not come back, add --stopped. The command is refused if fewer nodes or hosts would remain
     than a bucket's n. A dead node can then be removed with `quorate replace`, or with `quorate force` if you have no
@@ -104,7 +109,7 @@ def leave_command(name: str | None, region: str | None, **how: Any) -> int:
 
     A node that has left cannot rejoin. To use the machine again, join a new node with an empty data directory.
     """
-    return _removal({"kind": "leave", **_whom(name, region)}, **how)
+    return _each(names, lambda name: _removal({"kind": "leave", **_whom(name, region)}, **how))
 
 
 @click.command("replace", epilog="\b\nExamples:\n  quorate replace n2 --by n7\n  quorate replace n2 --by n7 --stopped")

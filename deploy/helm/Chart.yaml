@@ -1,0 +1,5 @@
+apiVersion: v2
+name: quorate
+description: A Quorate cluster, with TLS, users, backups and monitoring
+type: application
+version: 0.1.0

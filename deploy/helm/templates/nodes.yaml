@@ -1,0 +1,145 @@
+{{- $name := .Release.Name }}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secret) }}
+{{- if lt (int .Values.replicas) 3 }}
+{{- fail "replicas must be at least 3" }}
+{{- end -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: {{ include "quorate.labels" . }}
+data:
+  # The list is not in the StatefulSet, so that a new number of replicas restarts no pod.
+  peers: {{ range $pod := until (int .Values.replicas) }}{{ if $pod }},{{ end }}{{ $name }}-{{ $pod }}.{{ $name }}:7601{{ end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{ include "quorate.labels" . }}
+spec:
+  # When machines are drained, only one node is down at a time.
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ include "quorate.labels" . }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{ include "quorate.labels" . }}
+spec:
+  serviceName: {{ $name }}
+  replicas: {{ .Values.replicas }}
+  # The first start needs all nodes at the same time. Updates still restart one pod after the other.
+  podManagementPolicy: Parallel
+  # An updated node must stay ready for this long before the next one is restarted.
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{ include "quorate.labels" . }}
+  template:
+    metadata:
+      labels: {{ include "quorate.labels" . }}
+    spec:
+      # Losing a machine with two nodes could lose two of a key's three replicas.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{ include "quorate.labels" . }}
+      {{- if .Values.zones }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {{ include "quorate.labels" . }}
+      {{- end }}
+      terminationGracePeriodSeconds: 30
+      {{- include "quorate.pod" . | nindent 6 }}
+      containers:
+        - {{ include "quorate.container" . | indent 10 | trim }}
+          args:
+            - start
+            - --name=$(POD)
+            - --host=$(POD)
+            - --data=/var/lib/quorate
+            - --peers=$(PEERS)
+            - --peer-advertise=$(POD).{{ $name }}:7601
+            - --client-advertise=$(POD).$(DOMAIN):7401
+            - --http-advertise=$(POD).$(DOMAIN):7501
+            - --peer-listen=0.0.0.0:7601
+            - --client-listen=0.0.0.0:7401
+            - --http-listen=0.0.0.0:7501
+            - --log-format=json
+            {{- if .Values.zones }}
+            - --zone=$(ZONE)
+            {{- end }}
+            {{- with .Values.conflicts }}
+            - --conflicts={{ . }}
+            {{- end }}
+            {{- if .Values.tls.secret }}
+            - --tls-certificate=/tls/tls.crt
+            - --tls-key=/tls/tls.key
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            {{- include "quorate.clientEnv" . | nindent 12 }}
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: PEERS
+              valueFrom: {configMapKeyRef: {name: {{ $name }}, key: peers}}
+            {{- if .Values.zones }}
+            - name: ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
+          envFrom:
+            - secretRef: {name: {{ .Values.secret | default $name }}}
+            {{- with .Values.backup.secret }}
+            - secretRef: {name: {{ . }}}
+            {{- end }}
+          ports:
+            - {name: redis, containerPort: 7401}
+            - {name: http, containerPort: 7501}
+            - {name: peers, containerPort: 7601}
+          # Opening a large store after a crash takes time.
+          startupProbe:
+            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 5
+            failureThreshold: 120
+          livenessProbe:
+            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 5
+            timeoutSeconds: 3
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/quorate}
+            - {name: tmp, mountPath: /tmp}
+            {{- if .Values.tls.secret }}
+            - {name: tls, mountPath: /tls}
+            {{- end }}
+      volumes:
+        # `quorate restore` downloads a backup from S3 to this folder.
+        - {name: tmp, emptyDir: {}}
+        {{- with .Values.tls.secret }}
+        - {name: tls, secret: {secretName: {{ . }}}}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}

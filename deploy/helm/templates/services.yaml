@@ -1,0 +1,28 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "quorate.labels" . }}
+spec:
+  # This Service only gives each pod a name, so pods can move to other addresses.
+  clusterIP: None
+  # The nodes have to find each other before any of them is ready.
+  publishNotReadyAddresses: true
+  selector: {{ include "quorate.labels" . }}
+  ports:
+    - {name: redis, port: 7401}
+    - {name: http, port: 7501}
+    - {name: peers, port: 7601}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-client
+  labels: {{ include "quorate.labels" . }}
+spec:
+  # This Service is for clients. It leads only to nodes that are ready.
+  type: {{ .Values.serviceType }}
+  selector: {{ include "quorate.labels" . }}
+  ports:
+    - {name: redis, port: 7401}
+    - {name: http, port: 7501}

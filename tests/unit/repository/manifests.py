@@ -1,0 +1,76 @@
+"""Works out the command and environment that Kubernetes would give a container of the Helm chart."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import yaml
+
+CHART: Final = Path(__file__).parents[3] / "deploy" / "helm"
+NAMESPACE: Final = "shop"
+SECRETS: Final = {"quorate": {"QUORATE_SECRET": "f" * 32, "QUORATE_PASSWORD": "password"}}
+ALL_FEATURES: Final = {
+    "zones": True,
+    "conflicts": "lww",
+    "storage": {"className": "fast"},
+    "tls": {"secret": "tls"},
+    "users": [{"name": "shop", "secret": "shop", "write": ["carts"]}, {"name": "ann", "secret": "ann", "admin": True}],
+    "backup": {"url": "s3://backups/chart", "secret": "s3"},
+    "podMonitor": {"secret": "prometheus"},
+    "extraArgs": ["--partitions=16"],
+}
+
+
+def helm(*arguments: str, **values: Any) -> subprocess.CompletedProcess[str]:
+    command = ["helm", *arguments, str(CHART), f"--namespace={NAMESPACE}", "--values=-"]
+    return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, check=False)
+
+
+class Container(NamedTuple):
+    arguments: list[str]
+    environment: dict[str, str]
+
+
+class Manifests:
+    def __init__(self, text: str, secrets: Mapping[str, Mapping[str, str]] = SECRETS) -> None:
+        self.objects = {(one["kind"], one["metadata"]["name"]): one for one in yaml.safe_load_all(text) if one}
+        self._secrets = secrets
+
+    @property
+    def node_template(self) -> Any:
+        return self.objects["StatefulSet", "quorate"]["spec"]["template"]
+
+    def node(self, ordinal: int) -> Container:
+        return self._container(self.node_template, f"quorate-{ordinal}", f"zone-{ordinal % 3}")
+
+    def job(self, kind: str, name: str) -> Container:
+        spec = self.objects[kind, name]["spec"]
+        return self._container(spec.get("jobTemplate", {"spec": spec})["spec"]["template"], name, "")
+
+    def _container(self, template: Any, pod: str, zone: str) -> Container:
+        (container,) = template["spec"]["containers"]
+        fields = {"name": pod, "namespace": NAMESPACE, "labels['topology.kubernetes.io/zone']": zone}
+        found: dict[str, str] = {}
+
+        def expanded(text: str) -> str:
+            return re.sub(r"\$\((\w+)\)", lambda match: found[match[1]], text)
+
+        for source in container.get("envFrom", []):
+            found |= self._secrets[source["secretRef"]["name"]]
+        for variable in container["env"]:
+            match variable.get("valueFrom"):
+                case {"fieldRef": {"fieldPath": path}}:
+                    value = fields[path.removeprefix("metadata.")]
+                case {"secretKeyRef": {"name": name, "key": key}}:
+                    value = self._secrets[name][key]
+                case {"configMapKeyRef": {"name": name, "key": key}}:
+                    value = self.objects["ConfigMap", name]["data"][key]
+                case _:
+                    value = expanded(variable["value"])
+            found[variable["name"]] = value
+        return Container(list(map(expanded, container["args"])), found)

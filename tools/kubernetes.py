@@ -1,0 +1,24 @@
+"""Generates deploy/kubernetes.yaml from the Helm chart with its default values: `python -m tools.kubernetes`."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from pathlib import Path
+from typing import Final
+
+DEPLOY: Final = Path(__file__).parents[1] / "deploy"
+HEADER: Final = """\
+# A cluster of three nodes, for installation without Helm. docs/operate/containers.md shows how to install it.
+# Generated from deploy/helm by `python -m tools.kubernetes`. Do not edit.
+"""
+
+
+def manifests() -> str:
+    command = ["helm", "template", "quorate", str(DEPLOY / "helm")]
+    rendered = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+    return HEADER + re.sub(r"^(# Source: .*)?\n", "", rendered, flags=re.MULTILINE)
+
+
+if __name__ == "__main__":
+    (DEPLOY / "kubernetes.yaml").write_text(manifests())
