@@ -1,0 +1,111 @@
+"""The paper's algebra and put, without any of a full node's extensions."""
+
+from itertools import permutations
+from types import SimpleNamespace
+
+import pytest
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import SIBLINGS_MAX
+from quorate.dynamo.quorum.requests import PlainPutRequest
+from quorate.dynamo.versions.actor import EpochCounter
+from quorate.dynamo.versions.dotted_version_vectors import context_of, live_siblings, sync
+from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.new_versions import NewVersions
+from quorate.dynamo.versions.record import check, decode_record, encode_record
+from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Context
+from quorate.dynamo.versions.values import Values
+
+KEY = b"\x00\x00\x01bk"
+
+
+class Replica:
+    """One node's copy of `KEY`."""
+
+    def __init__(self, member, now_ms=1_000):
+        counter = EpochCounter(member, 1)
+        counter.reserve(1_000)
+        epochs, clock = SimpleNamespace(floor=0, mint=counter.mint), SimpleNamespace(wall_ms=lambda: now_ms)
+        self.versions = NewVersions(member, epochs, HybridLogicalClock(60_000), clock)
+        self.record, self.marker = None, 0
+
+    def put(self, value, context=None, bucket_ttl_ms=0, last_write_wins=False, **more):
+        request = PlainPutRequest(b"b", b"k", value, context=context, **more)
+        found = (self.record, self.marker, 0)
+        result, body, self.marker, _, _ = self.versions.coordinate(KEY, found, request, bucket_ttl_ms, last_write_wins)
+        self.record = decode_record(body)
+        check(self.record)
+        return result.context
+
+
+def values(record, now_ms=1_000):
+    return [sibling.value for sibling in live_siblings(record, now_ms)]
+
+
+def test_the_history_of_the_papers_figure_3():
+    x, y, z = Replica(1), Replica(2), Replica(3)
+    x.put(b"D2", x.put(b"D1"))
+    y.put(b"D3", context_of(x.record))
+    z.put(b"D4", context_of(x.record))
+    copies = [x.record, y.record, z.record]
+    (merged,) = {encode_record(sync(sync(one, two), three)) for one, two, three in permutations(copies)}
+    assert values(decode_record(merged)) == [b"D3", b"D4"]
+
+    x.put(b"D5", context_of(decode_record(merged)))
+    assert all(sync(copy, x.record) is x.record for copy in copies)
+    assert values(x.record) == [b"D5"]
+
+
+def test_two_writers_on_one_node_replace_only_their_own_values():
+    node = Replica(1)
+    first, second = node.put(b"a1", EMPTY_CONTEXT), node.put(b"b1", EMPTY_CONTEXT)
+    for _ in range(3):
+        first, second = node.put(b"a2", first), node.put(b"b2", second)
+    assert values(node.record) == [b"a2", b"b2"]
+    assert len(node.record.clock) == 2
+    node.put(b"blind")
+    assert values(node.record) == [b"blind"]
+
+
+def test_a_node_that_has_lost_its_record_issues_no_dot_twice():
+    node = Replica(1)
+    node.put(b"before")
+    elsewhere, node.record, node.marker = node.record, None, 0
+    node.put(b"after")
+    assert values(sync(elsewhere, node.record)) == [b"before", b"after"]
+
+
+def test_a_delete_leaves_a_concurrent_value():
+    one, other = Replica(1), Replica(2)
+    seen = one.put(b"old")
+    other.put(b"new", seen)
+    one.put(b"", seen, delete=True)
+    assert values(one.record) == []
+    assert values(sync(one.record, other.record)) == [b"new"]
+
+
+def test_the_last_write_wins_but_never_over_its_successor():
+    fast, slow = Replica(1, now_ms=9_000), Replica(2)
+    seen = fast.put(b"fast", last_write_wins=True)
+    slow.put(b"concurrent", last_write_wins=True)
+    assert values(Values().merge_into(KEY, slow.record, fast.record, True)) == [b"fast"]
+    slow.put(b"successor", seen, last_write_wins=True)
+    assert values(Values().merge_into(KEY, fast.record, slow.record, True)) == [b"successor"]
+
+
+@pytest.mark.parametrize(("ttl_ms", "expiry_ms"), [(-1, 1_500), (0, 0), (20, 1_020)])
+def test_a_puts_ttl_overrides_the_buckets(ttl_ms, expiry_ms):
+    node = Replica(1)
+    node.put(b"v", bucket_ttl_ms=500, ttl_ms=ttl_ms)
+    assert node.record.siblings[0].expiry_ms == expiry_ms
+    assert values(node.record, 1_500) == ([] if expiry_ms else [b"v"])
+
+
+def test_a_foreign_context_and_too_many_siblings_are_refused():
+    node = Replica(1)
+    with pytest.raises(CallerError, match="another key"):
+        node.put(b"v", Context({}, 0, key_hash=1))
+    for _ in range(SIBLINGS_MAX):
+        node.put(b"v", EMPTY_CONTEXT)
+    with pytest.raises(CallerError, match="siblings"):
+        node.put(b"v", EMPTY_CONTEXT)
