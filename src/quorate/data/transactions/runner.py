@@ -30,8 +30,6 @@ T = TypeVar("T")
 S = TypeVar("S", bound=Session)
 P = ParamSpec("P")
 
-INTERLEAVED: Final = "other clients could write in between"
-"""The reason, for error messages, why always-writable buckets have no transactions."""
 _TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
 _KEEP_READS_MS: Final = limits.TURN_LEASE_MS // 2
 """A rerun reuses reads up to this age. Older keys may have changed, and their locks need renewing."""
@@ -49,7 +47,7 @@ class WatchedKeyChanged(Exception):
 
 async def watch(session: Session, keys: Sequence[Key]) -> dict[Key, Context]:
     """Read the current versions of these keys, to pass to `atomically` as `watched`."""
-    require_no_conflicts(session.store, keys, "WATCH needs", INTERLEAVED)
+    require_no_conflicts(session.store, keys, "WATCH needs")
     return {key: found.context for key, found in zip(keys, await for_each(session, keys, session.get), strict=True)}
 
 
@@ -317,7 +315,7 @@ class _Batch:
 
     async def _supply(self, workspace: Workspace) -> None:
         """Add the keys that the bodies lacked to the next run's reads, and fetch the listings that they asked for."""
-        require_no_conflicts(self._session.store, workspace.missing_keys, "scripts need", INTERLEAVED)
+        require_no_conflicts(self._session.store, workspace.missing_keys, "scripts need")
         if workspace.missing_keys and len(self._keys) + len(workspace.missing_keys) > limits.ISOLATED_KEYS_MAX:
             raise CallerError(_TOO_MANY_KEYS)
         self._keys += workspace.missing_keys

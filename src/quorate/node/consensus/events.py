@@ -1,11 +1,31 @@
-"""The events of this store in a register's history."""
+"""Builds a proposer's next value of a register: runs the requests, numbers the new versions, and encodes the record."""
 
 from __future__ import annotations
 
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Actor, Record
 from quorate.node.consensus.register_store import Held, marker_after
+from quorate.node.consensus.register_types import Ballot
+from quorate.node.consensus.register_values import RegisterValue, Request, Result
+from quorate.node.consensus.registers import encode_register, trace_of
+from quorate.node.context import NodeContext
+from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.membership.view import NodeView
+from quorate.node.requests import Delivery, PutRequest
+from quorate.node.retries.operations import FORGOTTEN
+from quorate.node.transactions import intents
+from quorate.node.transactions.intents import Blocked
+from quorate.node.transactions.protocol import needs_commit_records
+from quorate.node.transactions.traces import trace_left_by
 from quorate.node.versions.contexts import context_of
 from quorate.node.versions.new_versions import NodeVersions
+
+_CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
 
 
 class OwnEvents:
@@ -28,3 +48,56 @@ class OwnEvents:
         actor, self.marker = self._new_versions.actor_of(record, self.marker, self.minted)
         self.minted = 0
         return actor, self._new_versions.time_after(context_of(record).time)
+
+
+def applied(value: RegisterValue, request: Request) -> Result | Blocked:
+    """Apply one request or transaction step to `value`. The result is `Blocked` if an intent holds the key."""
+    if value.pending is None and (not isinstance(request, PutRequest) or request.step is None):
+        return value.apply(request)
+    return intents.apply(value, request)
+
+
+def apply_once(
+    node: NodeContext, ring_version: int, bucket: BucketView, key: bytes, value: RegisterValue, one: WaitingRequest
+) -> Result | Blocked:
+    """Apply one request, unless it may repeat a write that the register has forgotten."""
+    request = one.request
+    if not isinstance(request, PutRequest):
+        return applied(value, request)
+    if request.delivery is not None and _may_have_dropped_completion(node.view, ring_version, request.delivery):
+        return Failure("unknown", FORGOTTEN)
+    if bucket.converting and needs_commit_records(request.step):
+        return _CONVERTING
+    if not request.operation or request.operation in value.refused:
+        return applied(value, request)
+    recent, listed = node.storage.recent, value.operations
+    waited_ms = node.waited_ms(request, int(one.ends_ms - node.ports.clock.monotonic_ms()))
+    if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
+        return Failure("unknown", FORGOTTEN)
+    if request.operation in listed and recent.has_proposed(key, request):
+        request = replace(request, repeated=True)  # HTTP clients need not flag their repeats.
+    elif recent.cannot_compare(key, value.record, listed, request):
+        return Failure("unknown", FORGOTTEN)
+    result = applied(value, request)
+    if value.record is not None:
+        recent.note_register(key, listed, value.record, value.operations)
+    return result
+
+
+def _may_have_dropped_completion(view: NodeView, ring_version: int, delivery: Delivery) -> bool:
+    if delivery.member not in view.names:  # Registers keep completion records only for members.
+        return delivery.attempt > 0 or ring_version > delivery.ring_version
+    # A key loses its completion records if its bucket leaves `conflicts=none` and returns, in two ring versions.
+    if not delivery.attempt or ring_version <= delivery.ring_version + 1:
+        return False
+    return view.left_none_version > delivery.ring_version or view.serving_version > delivery.ring_version + 1
+
+
+def encoded(
+    view: NodeView, key: bytes, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot
+) -> bytes:
+    """Encode the register that follows `base`. It inherits the trace of earlier transactions."""
+    pending, trace = value.pending, trace_of(base)
+    if pending is not None:
+        trace |= trace_left_by(pending, key)
+    return encode_register(record, ballot, value.operations, value.refused, value.senders(view.names), pending, trace)

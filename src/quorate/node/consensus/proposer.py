@@ -18,8 +18,6 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from msgspec.structs import replace
-
 from quorate.base.errors import Overloaded, PeerError, StorageError
 from quorate.base.failure import Failure, FailureKind
 from quorate.base.limits import RECORD_BYTES_MAX
@@ -31,19 +29,17 @@ from quorate.dynamo.versions.record import Actor, Dot, Record
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.net.messages import Status
 from quorate.node.buckets.live_buckets import RETIRED
-from quorate.node.consensus.events import OwnEvents
+from quorate.node.consensus.events import OwnEvents, applied, apply_once, encoded
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register
-from quorate.node.consensus.register_values import RegisterValue, Request, Result
+from quorate.node.consensus.register_values import RegisterValue, Result
 from quorate.node.consensus.registers import (
     Majority,
     ballot_of,
-    encode_register,
     is_majority,
     latest,
     pending_of,
     register_of_peer,
-    trace_of,
 )
 from quorate.node.crdt.changes import long_write_ms
 from quorate.node.crdt.key_queues import WaitingRequest
@@ -52,12 +48,9 @@ from quorate.node.pages.layout import is_paged
 from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, precompute
-from quorate.node.requests import Delivery, PutRequest
-from quorate.node.retries.operations import FORGOTTEN
-from quorate.node.transactions import intents
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.intents import Blocked
-from quorate.node.transactions.protocol import APPLY, RESERVE, is_ordinary, needs_commit_records, needs_sync
-from quorate.node.transactions.traces import trace_left_by
+from quorate.node.transactions.protocol import APPLY, RESERVE, is_ordinary, needs_sync
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of
 
@@ -73,13 +66,6 @@ _OK: Final = int(Status.OK)
 _BROKEN: Final = "an internal error has ended the request; the log has more"
 _TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
 _CONVERTED: Final = "the bucket has just become always writable"
-_CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
-
-
-def _applied(value: RegisterValue, request: Request) -> Result | Blocked:
-    if value.pending is None and (not isinstance(request, PutRequest) or request.step is None):
-        return value.apply(request)
-    return intents.apply(value, request)
 
 
 def _surely_writes(request: PutRequest) -> bool:
@@ -258,7 +244,7 @@ class RegisterOperation:
         value, _ = self._value_of(self._held.register)
         try:
             for request in requests:
-                _applied(value, request)
+                applied(value, request)
         except (Overloaded, StorageError, NeedsSteps):
             return False
         return not value.changed
@@ -469,7 +455,7 @@ class RegisterOperation:
             ballot = self._held.ballot
         assert value.record is not None, "a value that was not decided is one"
         ballot = Ballot(ballot.ring_version, ballot.round, ballot.proposer, ballot.step + 1)
-        body = self._encoded(base, value, value.record, ballot)
+        body = encoded(self._node.view, self._key, base, value, value.record, ballot)
         # An intent and commit records need extra room.
         if len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3):
             self._fail("caller", _TOO_LARGE)
@@ -480,19 +466,14 @@ class RegisterOperation:
         else:
             self._accept(ballot, body, value, events.marker)
 
-    def _encoded(self, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot) -> bytes:
-        view, pending, trace = self._node.view, value.pending, trace_of(base)
-        if pending is not None:
-            trace |= trace_left_by(pending, self._key)
-        senders = value.senders(view.names)
-        return encode_register(record, ballot, value.operations, value.refused, senders, pending, trace)
-
     def _apply_all(self, value: RegisterValue, events: OwnEvents, done: list[Result | Blocked] | None) -> bool:
-        """Compute the results, unless an earlier proposal has `done` so, and store new pages. False ends this
-        attempt."""
-        pages, marker = self._node.storage.pages, events.marker
+        """Compute the results, unless they are `done` already, and store new pages. False ends this attempt."""
+        node, marker = self._node, events.marker
+        pages = node.storage.pages
         try:
-            self._results = done or [self._apply(value, one) for one in self._requests]
+            self._results = done or [
+                apply_once(node, self._version, self._bucket, self._key, value, one) for one in self._requests
+            ]
             record = value.record
             has_pages = is_paged(record) or bool(value.pages.shown)
             self._push = pages.commit(value.pages, record) if record is not None and has_pages else None
@@ -507,38 +488,6 @@ class RegisterOperation:
             self._fail("unavailable", f"this node cannot read its copy of the key: {error}")
             return False
         return True
-
-    def _apply(self, value: RegisterValue, one: WaitingRequest) -> Result | Blocked:
-        """Apply one request, unless it repeats a write that the register may have forgotten."""
-        request, node, key = one.request, self._node, self._key
-        delivery = request.delivery if isinstance(request, PutRequest) else None
-        if delivery is not None and self._may_have_dropped_completion(delivery):
-            return Failure("unknown", FORGOTTEN)
-        if self._bucket.converting and isinstance(request, PutRequest) and needs_commit_records(request.step):
-            return _CONVERTING
-        if not (isinstance(request, PutRequest) and request.operation) or request.operation in value.refused:
-            return _applied(value, request)
-        recent, listed = node.storage.records.recent, value.operations
-        waited_ms = node.waited_ms(request, int(one.ends_ms - node.ports.clock.monotonic_ms()))
-        if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
-            return Failure("unknown", FORGOTTEN)
-        if request.operation in listed and recent.has_proposed(key, request):
-            request = replace(request, repeated=True)  # HTTP clients need not flag their repeats.
-        elif recent.cannot_compare(key, value.record, listed, request):
-            return Failure("unknown", FORGOTTEN)
-        result = _applied(value, request)
-        if value.record is not None:
-            recent.note_register(key, listed, value.record, value.operations)
-        return result
-
-    def _may_have_dropped_completion(self, delivery: Delivery) -> bool:
-        view = self._node.view
-        if delivery.member not in view.names:  # Registers keep completion records only for members.
-            return delivery.attempt > 0 or self._version > delivery.ring_version
-        # A key loses its completion records if its bucket leaves `conflicts=none` and returns, in two ring versions.
-        if not delivery.attempt or self._version <= delivery.ring_version + 1:
-            return False
-        return view.left_none_version > delivery.ring_version or view.serving_version > delivery.ring_version + 1
 
     def _is_overtaken(self, ballot: Ballot) -> bool:
         """True if the local copy or promise shows that another proposer has overtaken this ballot."""
