@@ -15,6 +15,7 @@ import pytest
 PACKAGES: Final = {
     "chromium": "chromium",
     "chromedriver": "chromium-driver",
+    "haproxy": "haproxy",
     "ip": "iproute2",
     "nft": "nftables",
     "promtool": "prometheus",
@@ -24,6 +25,8 @@ PACKAGES: Final = {
     "tc": "iproute2",
 }
 """The programs that `.ci/run` installs, with their Debian packages."""
+CONDA_PACKAGES: Final = {"helm": "kubernetes-helm", "weed": "seaweedfs"}
+"""Those that it installs from conda-forge."""
 _OTHER_NAMES: Final = {
     "chromium": ("chromium-browser", "google-chrome"),
     "redis-server": ("redis-check-rdb",),  # The same program under another name, from a package without a service.
@@ -39,8 +42,10 @@ def need(*programs: str) -> None:
     """Skip or fail the running test unless all programs are installed. The marker `needs` calls this."""
     missing = [program for program in programs if find(program) is None]
     for program in missing:
+        stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
+        if program in CONDA_PACKAGES:
+            stop(f"{program} is not installed (conda-forge has it as {CONDA_PACKAGES[program]})")
         if program in PACKAGES:
-            stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
             stop(f"{program} is not installed (on Debian: apt install {PACKAGES[program]})")
     if missing:
         pytest.skip(f"not installed: {', '.join(missing)}")

@@ -12,6 +12,7 @@ import msgspec
 from click.core import ParameterSource
 
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS, VALUE_BYTES_MAX_DEFAULT
+from quorate.cli.common.durations import Duration
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.exit_codes import ERROR, OK
@@ -84,8 +85,8 @@ def _number(
     help="What to measure, in this order: put, get or mixed, or YCSB's workloads a to f.",
 )
 @_number("--reads", "PERCENT", click.FloatRange(0, 100), 50, "Share of gets in the workload mixed.")
-@_number("--seconds", "SECONDS", click.FloatRange(0.1), 10, "Duration of each workload.")
-@_number("--warm-up", "SECONDS", click.FloatRange(0), 1, "Load before each workload that is not measured.")
+@_number("--seconds", "SECONDS", Duration(click.FloatRange(0.1)), 10, "Duration of each workload.")
+@_number("--warm-up", "SECONDS", Duration(click.FloatRange(0)), 1, "Load before each workload that is not measured.")
 @_number("--concurrency", "N", click.IntRange(1, 4096), 64, "Requests in progress at a time.")
 @click.option(
     "--rate",
@@ -104,7 +105,7 @@ def _number(
 )
 @_number("--value-bytes", "BYTES", click.IntRange(0, VALUE_BYTES_MAX_DEFAULT), 1000, "Size of each value.")
 @_number("--processes", "N", click.IntRange(1, 64), 1, "Divide the load among processes. Each uses one core.")
-@click.option("--windows", type=click.FloatRange(0.1), metavar="SECONDS", help="Also report every N seconds.")
+@click.option("--windows", type=Duration(click.FloatRange(0.1)), metavar="SECONDS", help="Also report every N seconds.")
 @click.option("--check", is_flag=True, help="Check that reads return all acknowledged writes.")
 @_number(
     "--timeout-ms",

@@ -16,6 +16,7 @@ import msgspec
 from quorate._compiled import run_upon_sources
 from quorate.base.errors import CallerError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.cli.common.durations import Duration
 from quorate.cli.output.tables import show_table, table_of
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
@@ -93,7 +94,9 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.option("--small-pages", is_flag=True, help="Page nearly all collections, with about two members a page.")
 @click.option("--seed", type=click.IntRange(0), help="First seed; drawn at random if left out.")
 @click.option("--runs", type=click.IntRange(1, RUNS_MAX), default=1, show_default=True, help="How many seeds.")
-@click.option("--seconds", type=click.FloatRange(1, 86_400), default=60.0, show_default=True, help="Virtual, per run.")
+@click.option(
+    "--seconds", type=Duration(click.FloatRange(1, 86_400)), default=60.0, show_default=True, help="Virtual, per run."
+)
 @click.option("--nodes", type=click.IntRange(1, 50), help="By default each seed chooses.")
 @click.option("--regions", type=click.IntRange(1, 3), help="By default each seed chooses.")
 @click.option("--clients", type=click.IntRange(1, 100), help="By default each seed chooses.")

@@ -1,48 +1,65 @@
-"""The import law: layers depend downwards only, and the core and the node touch the world through ports alone.
+"""The import law: layers depend downwards only, and a node touches the world through ports alone.
 
 That is what makes the simulator honest (it runs the very code that production runs) and equal seeds give equal
 traces. The law reads every import statement, also inside functions and under `TYPE_CHECKING`.
 
-For `core/`, `data/` and `node/` there is a list of what *may* be imported, so an unforeseen clock, random source
-or thread is refused too. Extend it only by modules without time, chance, IO and threads.
+The layers of a node have a list of what *may* be imported, so an unforeseen clock, random source or thread is refused
+too. Extend it only by modules without time, chance, IO and threads.
+
+A folder's `__init__.py` lists its pure modules, which need no running node. They import only each other, and the
+layers outside a node may import only them.
 """
 
 from __future__ import annotations
 
 import ast
+import re
+from collections import Counter
 from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
 
 import pytest
 
-from tests.unit.source_tree import PACKAGE, TESTING, SourceFile, calls, imported_modules, source_files
+from tests.unit.source_tree import PACKAGE, ROOT, TESTING, SourceFile, calls, imported_modules, source_files
+
+NODE = frozenset({"base", "storage", "net", "dynamo", "node"})
+"""The layers of a node."""
+PURE = "pure"
+"""Stands for the pure modules of those layers."""
 
 LAYERS: dict[str, frozenset[str]] = {
-    "core": frozenset({"compat"}),  # Records and contexts of the first release are converted as they are decoded.
-    "compat": frozenset({"core"}),
-    "node": frozenset({"core", "compat"}),
-    "adapters": frozenset({"core"}),
-    "data": frozenset({"core"}),
-    "api": frozenset({"core", "data"}),
-    "client": frozenset({"core"}),
-    "server": frozenset({"core", "compat", "node", "adapters", "api", "dashboard", "_compiled", "_process"}),
-    "dashboard": frozenset({"core"}),
-    "cli": frozenset({"core", "client", "server", "_compiled", "_process"}),
+    "base": frozenset(),
+    "storage": frozenset({"base"}),
+    "net": frozenset({"base"}),
+    "dynamo": frozenset({"base", "storage", "net"}),
+    "node": NODE | {"compat"},
+    "compat": frozenset({PURE}),
+    "core": frozenset({PURE}),
+    "adapters": frozenset({PURE}),
+    "data": frozenset({PURE}),
+    "api": frozenset({PURE, "data"}),
+    "client": frozenset({PURE}),
+    "server": NODE | {"compat", "data", "adapters", "api", "dashboard", "_compiled", "_process"},
+    "dashboard": frozenset({PURE}),
+    "cli": frozenset({PURE, "data", "client", "server", "_compiled", "_process"}),
     "_compiled": frozenset(),
     "_process": frozenset(),
     "_platform": frozenset(),
-    "__init__": frozenset({"client", "core", "aio", "_compiled"}),
-    "aio": frozenset({"client", "core"}),
+    "__init__": frozenset({PURE, "client", "aio", "_compiled"}),
+    "aio": frozenset({PURE, "client"}),
     "__main__": frozenset({"cli"}),
-    f"{TESTING}.sim": frozenset({"core", "node", "adapters", "data", "api", "client", "_compiled"}),
-    f"{TESTING}.fuzz": frozenset({"core", "node", "data", "api", f"{TESTING}.sim"}),
-    f"{TESTING}.trials": frozenset({"core", "adapters", "client", "server", f"{TESTING}.sim"}),
-    f"{TESTING}.bench": frozenset({"core", "client", "_process"}),
-    f"{TESTING}.cli": frozenset({"core", "cli", "_compiled", f"{TESTING}.sim", f"{TESTING}.bench"}),
+    f"{TESTING}.sim": NODE | {"adapters", "data", "api", "client", "_compiled"},
+    f"{TESTING}.fuzz": NODE | {"data", "api", f"{TESTING}.sim"},
+    f"{TESTING}.trials": frozenset({PURE, "data", "adapters", "client", "server", f"{TESTING}.sim"}),
+    f"{TESTING}.bench": frozenset({PURE, "client", "_process"}),
+    f"{TESTING}.cli": frozenset({PURE, "cli", "_compiled", f"{TESTING}.sim", f"{TESTING}.bench"}),
+    f"{TESTING}.models": frozenset(),
     f"{TESTING}.__init__": frozenset(),
 }
 """Layer → the other layers that it may import. Single modules of the package stand here as layers of their own.
 
-`_platform` counts as part of the standard library: every layer but the pure ones may import it."""
+`_platform` counts as part of the standard library for the layers that may do IO."""
 
 PURE_MODULES = frozenset(
     {
@@ -70,6 +87,7 @@ PURE_MODULES = frozenset(
             "shlex",
             "string",
             "struct",
+            "types",
             "typing",
             "msgspec",
             "xxhash",
@@ -77,17 +95,37 @@ PURE_MODULES = frozenset(
         ),
     }
 )
-"""What the core may import besides itself."""
+"""What pure modules may import from outside the project."""
 NODE_MODULES = PURE_MODULES | {"logging"}
 """The node may say what it does; a log line changes nothing that it decides."""
 DATA_MODULES = PURE_MODULES | {"contextlib", "copy", "json"}
-PURE_LAYERS = {"core": PURE_MODULES, "compat": PURE_MODULES, "data": DATA_MODULES, "node": NODE_MODULES}
+PURE_LAYERS = {**dict.fromkeys(NODE, NODE_MODULES), "compat": PURE_MODULES, "data": DATA_MODULES}
+ASSEMBLIES = ("src/quorate/node/node.py", "src/quorate/server/process.py")
+IMPORTS_MAX = 30
+FILES_MAX = 25
 
 UNSTABLE_CALLS = frozenset({"id", "hash", "open", "input", "print", "eval", "exec", "__import__"})
 """Calls that differ between two runs of one seed, or reach around the ports."""
 
 ORDER_FREE = frozenset({"sorted", "set", "frozenset", "any", "all", "len", "sum", "min", "max"})
 """What a generator over a set may be handed to: the order does not show in the result."""
+
+
+@cache
+def pure_modules() -> frozenset[str]:
+    """The modules that the folders of a node list as pure."""
+    found = set()
+    for layer in NODE:
+        for path in (ROOT / "src" / PACKAGE / layer).rglob("__init__.py"):
+            package = ".".join(path.parent.relative_to(ROOT / "src").parts)
+            listed = path.read_text().partition("Pure modules:")[2]
+            found |= {f"{package}.{name}" for name in re.findall(r"`(\w+)`", listed)}
+    return frozenset(found)
+
+
+def module_of(name: str) -> str:
+    """The module that an imported `name` is, or comes from."""
+    return name if (ROOT / "src" / f"{name.replace('.', '/')}.py").exists() else name.rpartition(".")[0]
 
 
 def law_breaches(file: SourceFile) -> list[str]:
@@ -116,7 +154,7 @@ def _forbidden(layer: str, name: str) -> str:
         return ""
     if target not in LAYERS:
         return f"'{target}' is no layer; name it in this test"
-    if target not in LAYERS[layer]:
+    if target not in LAYERS[layer] and not (PURE in LAYERS[layer] and module_of(name) in pure_modules()):
         return "imports point down only, and only assembly points know adapters and nodes"
     return ""
 
@@ -187,8 +225,28 @@ def test_every_import_points_down() -> None:
     assert [breach for file in files for breach in law_breaches(file)] == []
 
 
+def test_pure_modules_import_only_each_other() -> None:
+    breaches = []
+    for module in sorted(pure_modules()):
+        path = f"src/{module.replace('.', '/')}.py"
+        for line, name in imported_modules(SourceFile(path, (ROOT / path).read_text())):
+            is_ours = name.startswith(f"{PACKAGE}.") and name.split(".")[1] in NODE
+            if name == "logging" or (is_ours and module_of(name) not in pure_modules()):
+                breaches.append(f"{path}:{line}: {name}")
+    assert breaches == []
+
+
+def test_no_module_or_folder_is_too_large_to_survey() -> None:
+    files = source_files("src/quorate")
+    for file in files:
+        ours = {module_of(name) for _, name in imported_modules(file) if name.startswith(f"{PACKAGE}.")}
+        assert len(ours) <= IMPORTS_MAX or file.path in ASSEMBLIES, f"{file.path} imports {len(ours)} modules"
+    folders = Counter(str(Path(file.path).parent) for file in files)
+    assert {folder: count for folder, count in folders.items() if count > FILES_MAX} == {}
+
+
 @pytest.mark.extended
-def test_core_and_node_behave_the_same_in_every_run() -> None:
+def test_nodes_behave_the_same_in_every_run() -> None:
     files = [file for file in source_files("src/quorate") if file.layer in PURE_LAYERS]
     assert [breach for file in files for breach in order_breaches(file)] == []
 
@@ -227,12 +285,12 @@ def test_the_store_does_not_know_the_package_that_tests_it() -> None:
 @pytest.mark.parametrize(
     ("path", "text"),
     [
-        ("src/quorate/core/ring/x.py", "import time"),
-        ("src/quorate/core/x.py", "from random import random"),
-        ("src/quorate/core/x.py", "def f():\n    import asyncio.locks"),
-        ("src/quorate/core/x.py", "from quorate.node.node import Node"),
-        ("src/quorate/core/x.py", "from quorate import client"),
-        ("src/quorate/core/x.py", "import logging"),
+        ("src/quorate/dynamo/ring/x.py", "import time"),
+        ("src/quorate/dynamo/x.py", "from random import random"),
+        ("src/quorate/dynamo/x.py", "def f():\n    import asyncio.locks"),
+        ("src/quorate/dynamo/x.py", "from quorate.node.node import Node"),
+        ("src/quorate/dynamo/x.py", "from quorate import client"),
+        ("src/quorate/dynamo/x.py", "from quorate.node.crdt.changes import Change"),
         ("src/quorate/node/x.py", "import threading"),
         ("src/quorate/node/x.py", "from quorate.compat.startup import upgrading"),
         ("src/quorate/compat/x.py", "import socket"),
@@ -248,7 +306,7 @@ def test_the_store_does_not_know_the_package_that_tests_it() -> None:
         ("src/quorate/cli/x.py", "from quorate.adapters.storage.rocksdb import RocksEngine"),
         ("src/quorate/server/x.py", "from quorate.newlayer import thing"),
         ("src/quorate/cli/x.py", "from quorate_testing.sim.run import run"),
-        ("src/quorate/core/x.py", "import quorate_testing"),
+        ("src/quorate/dynamo/x.py", "import quorate_testing"),
         ("src/quorate_testing/sim/x.py", "from quorate_testing.trials import run"),
         ("src/quorate_testing/trials/x.py", "from quorate.node.node import Node"),
     ],
@@ -261,12 +319,12 @@ def test_a_forbidden_import_is_seen(path: str, text: str) -> None:
     ("path", "text"),
     [
         (
-            "src/quorate/core/x.py",
-            "import msgspec\nfrom collections.abc import Set\nfrom quorate.core.ring import a",
+            "src/quorate/dynamo/x.py",
+            "import msgspec\nfrom collections.abc import Set\nfrom quorate.dynamo.ring import ring",
         ),
         (
             "src/quorate/node/x.py",
-            "import logging\nfrom quorate import __version__\nfrom quorate.core import ports",
+            "import logging\nfrom quorate import __version__\nfrom quorate.base import ports",
         ),
         ("src/quorate/server/x.py", "import asyncio\nfrom quorate.adapters.storage.rocksdb import RocksEngine"),
         ("src/quorate/api/resp/x.py", "from . import parser\nfrom ..resp import replies"),
@@ -293,7 +351,7 @@ def test_a_lawful_import_is_let_through(path: str, text: str) -> None:
     ],
 )
 def test_an_uncertain_order_is_seen(text: str) -> None:
-    assert len(order_breaches(SourceFile("src/quorate/core/x.py", text))) == 1
+    assert len(order_breaches(SourceFile("src/quorate/dynamo/x.py", text))) == 1
 
 
 @pytest.mark.parametrize(
@@ -307,4 +365,4 @@ def test_an_uncertain_order_is_seen(text: str) -> None:
     ],
 )
 def test_a_certain_order_is_let_through(text: str) -> None:
-    assert order_breaches(SourceFile("src/quorate/core/x.py", text)) == []
+    assert order_breaches(SourceFile("src/quorate/dynamo/x.py", text)) == []

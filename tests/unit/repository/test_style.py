@@ -107,8 +107,8 @@ def test_the_ratchet_has_no_slack() -> None:
 @pytest.mark.parametrize(
     ("path", "text"),
     [
-        ("src/quorate/core/x.py", "x = 1\n"),
-        ("src/quorate/core/x.py", '"""P."""\ndef f():\n' + "    x = 1\n" * FUNCTION_LINES_MAX),
+        ("src/quorate/base/x.py", "x = 1\n"),
+        ("src/quorate/base/x.py", '"""P."""\ndef f():\n' + "    x = 1\n" * FUNCTION_LINES_MAX),
         ("src/quorate/client/x.py", '"""P."""\nfor x in asyncio.as_completed(y):\n    pass\n'),
         ("src/quorate/client/x.py", '"""P."""\ntime.sleep(1)\n'),
         ("tests/unit/x.py", '"""P."""\nfrom tests.unit.test_y import helper\n'),
@@ -125,4 +125,4 @@ def test_the_bounds_themselves_are_allowed() -> None:
     function = '"""P."""\ndef f():\n    """Some\n    words."""\n' + "    x = 1\n" * (FUNCTION_LINES_MAX - 1)
     turn = '"""P."""\nasync def f():\n    await asyncio.sleep(0)\n'
     for text in (function, turn, ""):
-        assert style_breaches(SourceFile("src/quorate/core/x.py", text)) == []
+        assert style_breaches(SourceFile("src/quorate/base/x.py", text)) == []
