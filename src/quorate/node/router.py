@@ -28,7 +28,7 @@ from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
-from quorate.node.consensus.deliveries import Deliveries
+from quorate.node.consensus.completions import Deliveries
 from quorate.node.consensus.expiry import change_register_expiry
 from quorate.node.consensus.path import ConsensusPath
 from quorate.node.context import NodeContext

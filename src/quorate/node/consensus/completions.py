@@ -14,8 +14,8 @@ A refused repeat leaves a completion record without a reply, which stops an earl
 
 from __future__ import annotations
 
-from collections.abc import Container
-from typing import Final
+from collections.abc import Callable, Container
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -138,3 +138,35 @@ def _without_values(before: GetResult) -> GetResult:
     if collection is not None:
         collection = replace(collection, elements=(replace(collection.elements[0], value=None),), marks=())
     return GetResult(before.context, [replace(sibling, value=b"") for sibling in before.siblings], collection)
+
+
+# Numbers the register writes that this node forwards, so that it can repeat them safely (`completions`).
+
+
+class Deliveries:
+    """Tracks this node's forwarded writes that have no reply yet."""
+
+    __slots__ = ("_last", "_member", "_open")
+
+    def __init__(self, member: int) -> None:
+        self._member = member
+        self._last = 0
+        self._open: dict[tuple[bytes, bytes], list[int]] = {}
+        """(bucket, key) → the numbers of its unanswered writes, in ascending order."""
+
+    def open(
+        self, request: PutRequest, reply: Callable[[Any], None], incarnation: int, ring_version: int
+    ) -> tuple[PutRequest, Callable[[Any], None]]:
+        """Label `request` with a new `Delivery`, and wrap `reply` so that calling it closes the delivery."""
+        self._last = number = self._last + 1
+        key = (request.bucket, request.key)
+        numbers = self._open.setdefault(key, [])
+        numbers.append(number)
+
+        def close(result: Any) -> None:
+            numbers.remove(number)
+            if not numbers:
+                del self._open[key]
+            reply(result)
+
+        return replace(request, delivery=Delivery(self._member, incarnation, number, numbers[0], ring_version)), close

@@ -29,8 +29,8 @@ from quorate.dynamo.versions.record import Actor, Dot, Record
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.net.messages import Status
 from quorate.node.buckets.live_buckets import RETIRED
-from quorate.node.consensus.events import OwnEvents, applied, apply_once, encoded
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
+from quorate.node.consensus.proposals import OwnEvents, applied, apply_once, encoded
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register
 from quorate.node.consensus.register_values import RegisterValue, Result
 from quorate.node.consensus.registers import (
@@ -105,10 +105,10 @@ class RegisterOperation:
         "_outbid",
         "_outcomes",
         "_pages",
+        "_precomputations",
         "_proposed",
         "_push",
         "_registers",
-        "_rehearsals",
         "_requests",
         "_results",
         "_sent",
@@ -155,7 +155,7 @@ class RegisterOperation:
         """The pages that an incremental write has prepared, until they are proposed."""
         self._push: PagesPush | None = None
         """The proposal's new pages, which the replicas receive before the record."""
-        self._rehearsals = 0
+        self._precomputations = 0
         self._synced = False
         """True if a request is a transaction step whose answer must wait until a majority has synced."""
         for one in requests:
@@ -207,7 +207,7 @@ class RegisterOperation:
         else:
             self._prepare()
 
-    def _rehearse(self, wanted: NeedsSteps, pages: PageSet, minted: Actor) -> None:
+    def _precompute(self, wanted: NeedsSteps, pages: PageSet, minted: Actor) -> None:
         """Prepare a long write in small steps, and then restart the operation. `minted` is an actor created for it."""
         node, one = self._node, self._requests[0]
         node.peers.requests.close(self._id)
@@ -220,7 +220,7 @@ class RegisterOperation:
             self._begin()
             return
         self._pages, wanted.incremental.minted = pages, minted
-        self._rehearsals += 1
+        self._precomputations += 1
         # Applying a committed intent must not time out, because the key is unusable until then.
         is_committed = one.request.step is not None and one.request.step.action == APPLY
 
@@ -259,7 +259,7 @@ class RegisterOperation:
             pages = node.storage.pages.of(self._key) if self._may_meet_elements(base) else None
         # Requests that were proposed together must stay together, so they cannot become incremental.
         if pages is not None:
-            pages.requires_steps = self._rehearsals < PRECOMPUTATIONS_MAX and (
+            pages.requires_steps = self._precomputations < PRECOMPUTATIONS_MAX and (
                 not self._proposed or len(self._requests) == 1
             )
         return RegisterValue(events.next, clock, self._key, base, self._bucket.ttl_ms, pages, fanout), events
@@ -478,7 +478,7 @@ class RegisterOperation:
             has_pages = is_paged(record) or bool(value.pages.shown)
             self._push = pages.commit(value.pages, record) if record is not None and has_pages else None
         except NeedsSteps as wanted:
-            self._rehearse(wanted, value.pages, 0 if events.marker == marker else events.marker)
+            self._precompute(wanted, value.pages, 0 if events.marker == marker else events.marker)
             return False
         except Overloaded as error:
             self._fail("overloaded", str(error))

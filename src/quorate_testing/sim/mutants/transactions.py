@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorate.data.transactions.attempts import Attempts
 from quorate.dynamo.quorum.requests import GetRequest
-from quorate.node.consensus import events, proposer
+from quorate.node.consensus import proposals, proposer
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.crdt.changes import ALWAYS
 from quorate.node.requests import PutRequest
@@ -144,7 +144,7 @@ def a_backup_does_not_pause_transactions(patches: Patches) -> None:
 @mutant("A key loses the trace of a transaction together with its intent or mark.", ("force",), BRIEF, WHY)
 def a_trace_is_not_inherited(patches: Patches) -> None:
     patches.replace(run, "FORCE_SHARE", 1.0)
-    patches.replace(events, "trace_of", lambda record: 0)
+    patches.replace(proposals, "trace_of", lambda record: 0)
 
 
 @mutant("A transaction commits before its intents are synced.", CHECKS, DARK, WHY)
