@@ -1,8 +1,7 @@
 """Stores a block of records from another node, with one look-up, one batch and one fsync.
 
-A plain record whose key is absent here needs no merge, and is stored as it came. It bypasses the cache, which holds no
-absent keys. All other records go through `Storage.merge`, a few in each step: those whose key exists, registers,
-collections, and every record while a bucket has an index.
+A plain record whose key is absent here is stored as it came. It bypasses the cache, which holds no absent keys. All
+other records go through `Storage.merge`, a few in each step, as does every record while a bucket has an index.
 
 Invariant: nothing else runs between the look-up and the writes that rely on it, so no client's write is overwritten.
 """
@@ -24,11 +23,11 @@ from quorate.storage.envelope import digest_of, pack
 log = logging.getLogger(__name__)
 
 Block = Sequence[tuple[bytes, bytes]]
-"""(storage key, body)"""
+"""Pairs of a storage key and its encoded record."""
 
 
 class BlockMerge:
-    """One block on its way into the store."""
+    """Merges one block into the store, and counts the results."""
 
     def __init__(self, view: ClusterView, storage: Storage, block: Block) -> None:
         self._view = view
@@ -36,14 +35,14 @@ class BlockMerge:
         self._block = block
         self._synced = False
         self.stored = 0
-        """Records that are as durable as their bucket demands."""
+        """The number of records that are stored as durably as their bucket demands."""
         self.unreadable = 0
-        """Records that no later attempt can store."""
+        """The number of records that cannot be decoded, so that no later attempt can store them."""
         self.not_new: list[int] = []
-        """The places of the records whose keys existed here, or belong to a dropped bucket epoch."""
+        """The indexes of the records whose keys already existed here, or belong to a dropped bucket."""
 
     async def run(self, step: Callable[[], Awaitable[None]]) -> None:
-        """`await step()` precedes each piece of work, and may raise to end it."""
+        """Store the block. `step()` is awaited before each piece of work, and may raise to end it."""
         await step()
         others = self._store_new()
         count = len(self._block) - len(others)
@@ -56,7 +55,7 @@ class BlockMerge:
             self.stored = count
 
     def _store_new(self) -> list[int]:
-        """Queue the records that need no merge; returns the places of the others."""
+        """Queue the records that need no merge, and return the indexes of the others."""
         commits, trees, note = self._storage.commits, self._storage.trees, self._storage.values.note_new
         keys = [key for key, _ in self._block]
         try:
@@ -106,4 +105,4 @@ class BlockMerge:
     def _commit(self, resume: Callable[[bool], None]) -> None:
         """One wait covers all earlier batches too: after a failed batch, no later one succeeds."""
         self._storage.commits.wait(self._synced, lambda argument, durable: resume(durable), None)
-        self._storage.commits.flush()  # Now, so that it counts as part of this step.
+        self._storage.commits.flush()  # Write now, so that the time counts towards this step.

@@ -1,14 +1,10 @@
-"""What becomes of a damaged record that no replica has any more.
+"""Removes a damaged record that no replica can restore.
 
-A damaged record counts as not there, and an exchange brings it back from a replica that has it. If the others have
-collected it meanwhile, nobody will: its bytes would stay, be reported in every sweep, and make this replica refuse all
-reads of the key, for ever. So once this node has been compared with *every* other replica of the key, in exchanges that
-began after the damage was found, and the record has not come back, the bytes are removed.
+An exchange normally replaces a damaged record. If the other replicas have since removed the key, its bytes would stay
+and make this replica refuse reads of it for ever. They cannot be removed at once: this replica would answer "not found"
+while the only good copy may be unreachable. So they are removed after a comparison with *every* other replica.
 
-Invariants: an exchange that was under way when the damage was found proves nothing, since the sums it compared held the
-record; a replica that is down keeps the bytes where they are, since it may be the one that has the record.
-Rejected: removing the bytes when the damage is found. This replica would answer "absent", which counts towards R, while
-another is away that holds what was acknowledged.
+Only exchanges that began after the damage was found count, because earlier trees still included the record.
 """
 
 from __future__ import annotations
@@ -21,19 +17,19 @@ log = logging.getLogger(__name__)
 
 
 class Damage:
-    """The damaged records of this node, and with whom it has been compared without them."""
+    """Tracks, for each damaged record, the replicas that could not restore it."""
 
     def __init__(self, parts: Parts) -> None:
         self._ports = parts.ports
         self._view = parts.view
         self._storage = parts.storage
         self._at_begin: dict[int, list[bytes]] = {}
-        """Partition → damaged keys that were known when the present exchange began."""
+        """Partition → the damaged keys that were known when the running exchange began."""
         self._compared: dict[bytes, set[int]] = {}
-        """Damaged key → peers."""
+        """Damaged key → the peers that have been compared since, without restoring it."""
 
     def on_exchange(self) -> None:
-        """An exchange begins."""
+        """Call this before each exchange."""
         damaged = self._storage.trees.damaged_keys()
         self._compared = {key: peers for key, peers in self._compared.items() if key in damaged}
         self._at_begin = {}
@@ -41,7 +37,8 @@ class Damage:
             self._at_begin.setdefault(key[0] << 8 | key[1], []).append(key)
 
     def on_compared(self, peer: int, partition: int, n: int) -> None:
-        """That exchange has found, or made, a partition equal here and at `peer`, for buckets with `n`."""
+        """Record that a partition of scheme `n` is equal here and at `peer`. Removes the records that no replica
+        has."""
         for key in self._at_begin.get(partition, ()):
             if self._storage.trees.scheme_of(key) == n and self._storage.trees.counts_as_absent(key):
                 peers = self._compared.setdefault(key, set())

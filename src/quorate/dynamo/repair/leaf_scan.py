@@ -1,8 +1,7 @@
-"""Goes through the records in some leaves of a hash tree. Both sides of an exchange do this.
+"""Scans the records in some leaves of a hash tree, for both sides of an exchange.
 
-A leaf's keys are spread over its partition, so the partition is scanned, one chunk in each turn of the event loop. The
-records in the wanted leaves are checked against their checksums. A damaged one is reported and counts as absent, so
-that the peer sends it.
+A leaf's keys are spread over its partition, so the whole partition is read, one chunk in each iteration of the event
+loop. A damaged record is reported and counts as absent, so that the peer sends it.
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ from quorate.net.waits import admission, pause
 from quorate.storage.envelope import unpack
 
 See = Callable[[bytes, int, bytes], bool]
-"""(storage key, digest, body) of a record in key order → is there room for more?"""
+"""Called with (storage key, digest, encoded record) of each record in key order. Returns False to end the scan."""
 
 
 class LeafScan:
-    """Some leaves of the tree of one partition and one n. Leaf numbers are within the tree."""
+    """Scans some leaves of the tree of one partition and scheme."""
 
     def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int], is_transfer: bool) -> None:
         """A transfer has its own pace, and empty `leaves` then mean all leaves."""
@@ -43,10 +42,10 @@ class LeafScan:
         self._leaves = frozenset(leaves) if leaves or not is_transfer else None
 
     async def go_through(self, after: bytes, upto: bytes, see: See) -> bytes:
-        """Show `see` the records above `after`, up to `upto` (empty: to the partition's end), in key order.
+        """Pass the records with `after` < key ≤ `upto` to `see`. An empty `upto` means the partition's end.
 
-        Returns how far it came: `upto` if to the end of the range, else the last key that was looked at. It stops when
-        `see` says so and after `EXCHANGE_SCANNED_RECORDS_MAX` records. Raises `StorageError`.
+        Returns `upto` if the range is complete, and otherwise the last key read: the scan ends early when `see` returns
+        False, and after `EXCHANGE_SCANNED_RECORDS_MAX` records. Raises `StorageError`.
         """
         looked_at = 0
         while looked_at < EXCHANGE_SCANNED_RECORDS_MAX:
@@ -66,7 +65,8 @@ class LeafScan:
         return after
 
     def _chunk(self, after: bytes, upto: bytes, see: See) -> tuple[int, bytes, bool]:
-        """(records looked at, the last of them or empty if that was the end of the range, is there room for more?)"""
+        """Read one chunk. Returns the number of records, the last key (empty at the end), and whether `see` wants
+        more."""
         start, end = range_of_partition(self._partition)
         self._storage.commits.flush()
         leaves, leaf_count = self._leaves, self._storage.trees.leaf_count
@@ -93,7 +93,8 @@ class LeafScan:
         return count, b"", True
 
     def _bucket_of(self, key: bytes) -> tuple[bytes, bool]:
-        """(the prefix of all storage keys of its bucket, whether they are in this tree); no prefix if it is no key."""
+        """The prefix that `key` shares with its bucket (empty if malformed), and whether that bucket is in this
+        tree."""
         trees = self._storage.trees
         if not is_storage_key(key, trees.partitions):
             return b"", False

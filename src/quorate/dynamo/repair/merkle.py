@@ -1,24 +1,13 @@
-"""Hash trees: what a replica holds of each partition, in sums that two replicas can compare (SOSP 2007, §4.7).
+"""Merkle trees: sums over a partition's records, with which two replicas find their differences (SOSP 2007, §4.7).
 
-A leaf is the XOR of the digests of all records whose keys fall into it; every node above is the XOR of its children,
-and the root that of all leaves. So a write changes one leaf by `old digest XOR new digest`, whatever else is there:
-the tree is kept exact on every write and never recomputed from the data, and any level can be had from the leaves.
+A leaf is the XOR of the 64-bit digests of the records whose keys hash to it, and each node above is the XOR of its
+children. So a write changes one leaf and the root by `old digest XOR new digest`, and reads nothing. With hashes of
+hashes, it would have to recompute its leaf from all the keys in it. The sums resist accidents, not attackers.
 
-Digests are of key and record together (`envelope.digest_of`), 64 bits, equal on every replica that holds equal records.
-Two different sets of records have one sum once in 2^64 tries; nothing that is compared here is chosen by an enemy.
+There is one tree for each partition and scheme. All trees of a scheme share the two lists of a `Forest`. Lists take
+about ten megabytes more than arrays, but save each write the conversions.
 
-There is one tree for each partition and each scheme (`ring.joint`), since buckets with another n have their partition's
-records on other nodes. Where all buckets have the default n, which is the usual case, no key is ever taken apart. The
-trees of all partitions for one scheme lie together in a `Forest`: two lists, so that a write touches two places in
-memory. They take some ten megabytes more than arrays of words would, and save each write the conversions. Two forests
-become one, when their buckets are placed alike from now on, by adding their leaves.
-
-Invariants: which leaf a key is in depends on the key and on the number of partitions only; a root is the XOR of its
-leaves after every call.
-Rejected: hashes of hashes (a write would recompute the path to the root, and the leaf from all of its keys); leaves
-that are ranges of keys (a leaf is then read in one short scan, but some key patterns put everything into a few);
-roots that are computed when they are asked for (a tenth of a microsecond less for each write, and milliseconds in
-which the loop stands still at each comparison).
+Invariant: a key's leaf depends only on the key and the number of partitions.
 """
 
 from __future__ import annotations
@@ -31,12 +20,12 @@ from operator import xor
 from typing import Final
 
 LEAVES_TOTAL: Final = 1 << 18
-"""Leaves of all partitions together, 8 bytes each: a million records put four into each leaf."""
+"""The number of leaves in all partitions together. A million records put four into each leaf."""
 LEAVES_MIN: Final = 16
 LEAVES_MAX: Final = 1_024
 FAN_OUT: Final = 16
 _crc32: Final = crc32
-"""A name that compiled code need not look up each time."""
+"""A final alias, which compiled code need not look up on each call."""
 
 Update = Callable[[bytes, int], None]
 """Called as update(storage key, delta) when a record changes: `delta` = old digest XOR new digest (0: no record)."""
@@ -48,7 +37,7 @@ def leaves_per_partition(partitions: int) -> int:
 
 
 class HashTree:
-    """The tree of one partition and one scheme. Keys go to leaves by `leaf_of`."""
+    """A standalone tree of one partition and scheme. `leaf_of` assigns keys to its leaves."""
 
     __slots__ = ("leaves", "root")
 
@@ -58,20 +47,20 @@ class HashTree:
         self.root = 0
 
     def toggle(self, key: bytes, delta: int) -> None:
-        """The record under the storage key `key` has changed: `delta` = old digest XOR new digest (0: no record)."""
+        """Apply the change of one record. `delta` is the old digest XOR the new one, with 0 for no record."""
         leaves = self.leaves
         leaves[crc32(key) & len(leaves) - 1] ^= delta
         self.root ^= delta
 
     def sums(self, width: int, nodes: Sequence[int]) -> list[int]:
-        """The sums of these `nodes` of the level that has `width` nodes (a power of two up to the number of leaves)."""
+        """The sums of some `nodes` of the level that has `width` nodes. `width` is a power of two."""
         leaves = self.leaves
         span = len(leaves) // width
         return [reduce(xor, leaves[node * span : (node + 1) * span]) for node in nodes]
 
 
 class Forest:
-    """The trees of all partitions for one scheme: `roots`, and the leaves in order."""
+    """The trees of all partitions for one scheme, in one list of roots and one of leaves."""
 
     __slots__ = ("_leaves", "_mask", "_nothing", "_shift", "leaf_count", "roots")
 
@@ -85,7 +74,7 @@ class Forest:
         self._mask = leaf_count - 1
 
     def update(self, key: bytes, delta: int) -> None:
-        """The record under a storage key has changed; `delta` as for `Update`. Called for every write of a replica."""
+        """Apply the change of one record, as described for `Update`. Every write of a replica calls this."""
         partition = key[0] << 8 | key[1]
         self._leaves[partition << self._shift | _crc32(key) & self._mask] ^= delta
         self.roots[partition] ^= delta
@@ -103,20 +92,20 @@ class Forest:
         return array("Q", self._leaves[start : start + self.leaf_count])
 
     def plant(self, partition: int, leaves: array[int]) -> None:
-        """Put these leaves, as many as each tree has, in the place of those of a partition."""
+        """Replace all leaves of a partition."""
         assert len(leaves) == self.leaf_count, "a forest only ever has the size it was made with"
         start = partition * self.leaf_count
         self._leaves[start : start + self.leaf_count] = leaves
         self.roots[partition] = reduce(xor, leaves)
 
     def clear(self, partition: int) -> None:
-        """As if the partition had no record."""
+        """Reset a partition's tree to that of no records."""
         start = partition * self.leaf_count
         self._leaves[start : start + self.leaf_count] = self._nothing
         self.roots[partition] = 0
 
     def absorb(self, other: Forest) -> None:
-        """Take in the records of `other`, none of which is here."""
+        """Add the records of `other` to these trees. The two forests must have no key in common."""
         for partition in range(len(self.roots)):
             if other.empty(partition):
                 continue
@@ -126,7 +115,7 @@ class Forest:
             self.plant(partition, theirs)
 
     def empty(self, partition: int) -> bool:
-        """Are all leaves of this partition 0?"""
+        """True if all leaves of the partition are 0."""
         start = partition * self.leaf_count
         return not self.roots[partition] and self._leaves[start : start + self.leaf_count] == self._nothing
 
@@ -141,7 +130,7 @@ def leaf_of(key: bytes, leaf_count: int) -> int:
 
 
 def widths(leaf_count: int) -> list[int]:
-    """The levels to compare below the root, from the widest span to the leaves, such as [16, 256]."""
+    """The number of nodes in each level below the root, down to the leaves: for example [16, 256]."""
     found = []
     width = 1
     while width < leaf_count:
@@ -151,6 +140,6 @@ def widths(leaf_count: int) -> list[int]:
 
 
 def children(nodes: Sequence[int], width: int, width_below: int) -> list[int]:
-    """The nodes of the next level below `nodes` of the level with `width` nodes."""
+    """The children of `nodes`, which are in the level of `width` nodes, in the level of `width_below` nodes."""
     span = width_below // width
     return [child for node in nodes for child in range(node * span, (node + 1) * span)]

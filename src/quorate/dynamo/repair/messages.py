@@ -31,20 +31,20 @@ _PAIR_BYTES: Final = 12
 
 
 class TreeRootsReply(PeerReply, frozen=True, tag=19):
-    """`differing`: partitions whose roots are not the same here; `unhashed`: those that cannot be compared now."""
+    """Lists the partitions whose roots differ, and those that cannot be compared now (`unhashed`)."""
 
     differing: Partitions
     unhashed: Partitions
     unfilled: Partitions = []
-    """Partitions whose copy here is being filled: it may lack what this replica has acknowledged."""
+    """The partitions that the replying node is still bootstrapping."""
 
     def check(self, checks: Checks) -> None:
         checks.partitions(self.differing + self.unhashed + self.unfilled)
 
 
 class TreeRoots(PeerRequest, frozen=True, tag=18):
-    """Compare: the roots of the sender's trees for buckets with this `n` (here and below a scheme, see `ring.joint`), 8
-    bytes each, big-endian, one for each of `partitions`, which both sides replicate, and whose tree is ready."""
+    """Asks a peer to compare the roots of the trees of scheme `n`. `roots` has 8 big-endian bytes for each
+    partition."""
 
     n: Count
     partitions: Partitions
@@ -57,13 +57,13 @@ class TreeRoots(PeerRequest, frozen=True, tag=18):
 
 
 class TreeSumsReply(PeerReply, frozen=True, tag=21):
-    """Those of the nodes asked about whose sums are not the same here."""
+    """Lists the tree nodes whose sums differ."""
 
     differing: Partitions
 
 
 class TreeSums(PeerRequest, frozen=True, tag=20):
-    """Compare: sums of `nodes` at the level that has `width` nodes, of the tree of one partition; 8 bytes each."""
+    """Asks a peer to compare some `nodes` of the tree level that has `width` nodes. `sums` has 8 bytes for each."""
 
     n: Count
     partition: Partition
@@ -78,14 +78,13 @@ class TreeSums(PeerRequest, frozen=True, tag=20):
 
 
 class LeafKeysReply(PeerReply, frozen=True, tag=23):
-    """The answer to `LeafKeys`: `records`, as (storage key, body), that the asker lacks or holds otherwise; `wanted`,
-    keys whose records the answering node lacks or holds otherwise.
+    """Has the `records` that the asker lacks or holds differently, and the keys of those `wanted` from the asker.
 
-    `covered` is how far the answer goes: the storage key up to which everything asked about was looked at (empty: all).
+    The reply is complete up to the storage key `covered`, or for the whole range if that is empty.
     """
 
     records: Annotated[list[tuple[StorageKey, Body]], Meta(max_length=BLOCK_RECORDS_MAX)]
-    """At most `EXCHANGE_RECORDS_MAX`, unless the question was a `FillKeys`."""
+    """At most `EXCHANGE_RECORDS_MAX`, unless the request was a `FillKeys`."""
     wanted: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
     covered: Bound
 
@@ -98,8 +97,10 @@ class LeafKeysReply(PeerReply, frozen=True, tag=23):
 
 
 class LeafKeys(PeerRequest, frozen=True, tag=22):
-    """Reconcile: all that the sender holds in these `leaves`, of the storage keys above `after` up to and including
-    `upto` (empty: to the partition's end), as (storage key, digest) in key order."""
+    """Lists (storage key, digest) of the sender's records in some `leaves`, in key order, with `after` < key ≤ `upto`.
+
+    An empty `upto` means the end of the partition.
+    """
 
     n: Count
     partition: Partition
@@ -118,18 +119,18 @@ class LeafKeys(PeerRequest, frozen=True, tag=22):
 
 
 class FillKeys(LeafKeys, frozen=True, tag=170):
-    """A `LeafKeys` for a partition that the sender is filling. Empty `leaves` mean all."""
+    """A `LeafKeys` for a partition that the sender is bootstrapping. Empty `leaves` mean all."""
 
 
 class BlockReply(PeerReply, frozen=True, tag=172):
-    """OK if all records are stored."""
+    """The reply to a `WriteBlock`. Its status is OK if all records are stored."""
 
     not_new: Annotated[list[Small], Meta(max_length=BLOCK_RECORDS_MAX)] = []
-    """The places of the records whose keys existed."""
+    """The indexes of the records whose keys already existed."""
 
 
 class WriteBlock(PeerRequest, frozen=True, tag=171):
-    """Merge each record in `body`, an encoded list of (storage key, record)."""
+    """Asks a replica to merge each record in `body`, an encoded list of (storage key, record)."""
 
     body: Body
 

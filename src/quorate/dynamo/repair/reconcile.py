@@ -1,11 +1,7 @@
-"""Which records two replicas have to exchange, once their trees have told where they differ (SOSP 2007, §4.7).
+"""Decides which records two replicas must exchange, once their trees have shown where they differ.
 
-The asker lists what it holds of a range of keys, as (storage key, digest); the answerer goes through the same range of
-its own and compares. What the asker lacks or holds otherwise is sent to it; what the answerer lacks or holds otherwise
-is wanted from it. Where both hold something else, both happen: each side merges what the other had.
-
-Invariants: what is compared is bounded by `covered`, so an answer may stop anywhere and the next question goes on from
-there; a key that both hold with one digest moves nothing.
+The asker lists the digests of its records in a range, and the responder compares them with its own. It sends the
+records that the asker lacks, and requests those that it lacks itself. If the digests of a key differ, it does both.
 """
 
 from __future__ import annotations
@@ -16,11 +12,11 @@ from quorate.base.errors import PeerError
 from quorate.base.keyspace import prefix_end, storage_key
 
 Entry = tuple[bytes, int]
-"""(storage key, digest of the record there)"""
+"""A storage key and the digest of its record."""
 
 
 class Comparison:
-    """The answerer's side: the asker's listing, against which its own records are seen one after the other."""
+    """Compares the responder's records, one at a time, with the asker's list."""
 
     __slots__ = ("_theirs",)
 
@@ -28,7 +24,7 @@ class Comparison:
         self._theirs = dict(theirs)
 
     def lacks(self, key: bytes, digest: int) -> bool:
-        """This side holds `digest` under `key`: has the asker nothing, or something else? Ask once for each key."""
+        """True unless the asker has listed `key` with this `digest`. Call this once for each local record."""
         held = self._theirs.get(key)
         if held == digest:
             del self._theirs[key]
@@ -36,13 +32,13 @@ class Comparison:
         return True
 
     def wanted(self, covered: bytes) -> list[bytes]:
-        """The keys to ask for, in order, when all own records up to `covered` (empty: all) were seen."""
+        """The keys to request, after all local records up to `covered` (empty: all) were passed to `lacks`."""
         return [key for key in self._theirs if not covered or key <= covered]
 
 
 def check_listing(entries: Sequence[Entry], after: bytes, upto: bytes) -> None:
-    """Raise `PeerError` unless `entries` are in key order, each key once, above `after` and not above `upto`
-    (empty: no bound)."""
+    """Raise `PeerError` unless the keys of `entries` ascend, with `after` < key ≤ `upto`. An empty `upto` is no
+    bound."""
     last = after
     for key, _ in entries:
         if key <= last:
@@ -53,14 +49,14 @@ def check_listing(entries: Sequence[Entry], after: bytes, upto: bytes) -> None:
 
 
 def range_of_partition(partition: int) -> tuple[bytes, bytes]:
-    """(start, end) of the storage keys of one partition: start ≤ key < end."""
+    """The bounds (start, end) such that start ≤ key < end holds for exactly the storage keys of a partition."""
     return partition.to_bytes(2, "big"), (partition + 1).to_bytes(2, "big")
 
 
 def bounds_of_bucket(partition: int, bucket: bytes) -> tuple[bytes, bytes]:
-    """(after, upto) such that after < key ≤ upto for just the storage keys of `bucket` in `partition`.
+    """The bounds (after, upto) such that after < key ≤ upto holds for exactly the keys of `bucket` in `partition`.
 
-    Neither bound is a storage key itself: in a storage key at least one byte follows the bucket's name.
+    Neither bound is a storage key, because at least one byte follows the bucket's name in those.
     """
     after = storage_key(partition, bucket, b"")
     return after, prefix_end(after)

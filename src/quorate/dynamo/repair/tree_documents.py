@@ -1,13 +1,8 @@
-"""Hash trees on the disk, from a clean stop until the next start.
+"""Saves the hash trees at a clean stop, so that the next start need not rebuild them.
 
-A clean stop writes the trees into the META space, and the next start reads them and removes them before anything else
-is written: so trees on the disk are always those of the data beside them, and a start that finds none, or was preceded
-by an unclean stop, makes them anew from the data. One document for each tree that is not empty, and last
-a head that says how many there are and what they were made for; each with a checksum, so that a torn or damaged one
-is noticed.
-
-Rejected: trees kept on the disk all the time (each write would write a second place, or the two would differ after a
-crash); one document for all (megabytes in one value).
+That start loads the trees, and removes them from the disk before it writes anything else. So saved trees always match
+the data beside them. Each non-empty tree is one document in the META space. A head, written last, has their number and
+shape. Every document has a checksum.
 """
 
 from __future__ import annotations
@@ -29,17 +24,18 @@ _HEAD_KEY: Final = PREFIX + b"head"
 _FORMAT: Final = 3
 _DOCUMENTS_PER_BATCH: Final = 256
 _BIG_ENDIAN: Final = array("Q", [1]).tobytes()[-1] == 1
-"""This machine's own order of bytes; on the disk it is little-endian, since a data directory may move."""
+"""True on a big-endian machine. The disk format is little-endian, since a data directory may move to another
+machine."""
 
 
 class Shape(msgspec.Struct, frozen=True, array_like=True):
-    """What trees were made for. Those of another shape are of no use."""
+    """The settings for which trees were built. Saved trees of another shape are not loaded."""
 
     partitions: int
     leaf_count: int
     default_scheme: Scheme
     special: dict[bytes, Scheme]
-    """Buckets whose scheme is another one."""
+    """The buckets that do not have the default scheme."""
 
 
 class _Head(msgspec.Struct, frozen=True, array_like=True):
@@ -47,11 +43,11 @@ class _Head(msgspec.Struct, frozen=True, array_like=True):
     shape: Shape
     documents: int
     unhashed: list[int]
-    """Partitions whose trees were not exact when the node stopped; the others without a document are empty."""
+    """The partitions whose trees were not exact at the stop. Any other partition without a document is empty."""
 
 
 def save_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest], unhashed: Sequence[int]) -> None:
-    """Write all trees but those of the `unhashed` partitions; `forests` by scheme. Raises `StorageError`."""
+    """Write the trees of `forests`, except those of the `unhashed` partitions. Raises `StorageError`."""
     left_out = frozenset(unhashed)
     documents = 0
     batch: list[WriteOperation] = []
@@ -71,10 +67,10 @@ def save_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest], unha
 
 
 def load_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest]) -> list[int] | None:
-    """Plant what was saved into the empty `forests` and return the partitions that were not ready.
+    """Load the saved trees into the empty `forests`, and return the partitions that were not saved.
 
-    None, with something planted or not, if what is there is not whole, damaged, or of another shape. Raises
-    `StorageError`.
+    Returns None if the documents are incomplete, damaged or of another shape. `forests` may then be partly filled.
+    Raises `StorageError`.
     """
     sealed = engine.get(Space.META, _HEAD_KEY)
     raw = None if sealed is None else _opened(_HEAD_KEY, sealed)
@@ -100,7 +96,7 @@ def load_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest]) -> l
 
 
 def remove_trees(engine: Engine) -> None:
-    """Remove what was saved, in a batch of its own. Raises `StorageError`."""
+    """Remove the saved trees, in a batch of their own. Raises `StorageError`."""
     batch: list[WriteOperation] = [(Space.META, key, None) for key, _ in engine.scan(Space.META, PREFIX, _PREFIX_END)]
     if batch:
         engine.write(batch)

@@ -1,24 +1,13 @@
-"""The hash trees of this node: kept exact on every write, saved by a clean stop, made anew when that is needed.
+"""Keeps this node's hash trees exact on every write, and rebuilds them when they may not be.
 
-`update` is called with every record that is written or removed. A partition whose tree is not known to be exact (after
-an unclean stop, after damage, after a bucket's n has changed) is not *ready*: its trees are emptied and filled again by
-a walk over its records, in bounded steps admitted as background work. What is written meanwhile goes into the trees if
-the walk has passed its key, and is left to the walk if it has not.
+A partition is not *ready* after an unclean stop or damage. Its trees are then emptied, and a background *walk* over its
+records fills them again. A concurrent write updates a tree only if the walk has passed its key. A damaged record counts
+as absent, but its digest is unknown and cannot be taken out of the tree, so finding one causes a rebuild.
 
-A damaged record counts as absent. Where it is found out, its digest is in the tree and cannot be known any more, so the
-partition is rebuilt; and until something is written over the record, this node remembers that the tree does not hold
-it. The memory is bounded: a record forgotten and found again only costs one more rebuild.
+When a plan changes the n of buckets, their records belong in other trees. Whole forests are then renamed or added
+together, which reads nothing. The records of single buckets are *moved*, in the partitions that hold any.
 
-When a plan changes the n of buckets, or has done so, their records belong into other trees (`buckets_changed`). Whole
-forests are renamed or added to each other, which reads nothing; the records of single buckets are *moved*, partition by
-partition, and only partitions that hold some are not ready meanwhile. So an empty bucket changes at once, whatever else
-there is.
-
-Invariants: a tree that is ready equals what a scan would give, this turn's queued writes included and damaged records
-excluded; a tree is never saved unless it is ready, and never loaded after anything was written without it.
-Rejected: a rebuild on the side while the old tree stays in use (an inexact tree sends peers looking for differences
-that do not exist, again and again); flushing the queued writes before each step (it calls back whoever waits, in the
-middle of something else; the step looks into the queue instead).
+Invariant: a ready tree equals the result of a scan that includes queued writes and excludes damaged records.
 """
 
 from __future__ import annotations
@@ -45,41 +34,16 @@ log: Final = logging.getLogger(__name__)
 
 TOKENS_PER_STEP_MAX: Final = 4
 STEP_BYTES_MAX: Final = 4 * MIB
-"""A step of the rebuild ends above this, after at least one record."""
+"""A step of the rebuild ends after this many bytes, but reads at least one record."""
 STEP_PARTITIONS_MAX: Final = 16
 MOVED_BUCKETS_MAX: Final = 64
 MOVED_RECORDS_MAX: Final = 1_000
-"""Of one partition: what has more is made anew, which is done in smaller steps."""
-FENCED_RETRY_MS: Final = 1_000.0
+"""If a bucket has more records to move in one partition, the partition is rebuilt instead, in smaller steps."""
+DISK_RETRY_MS: Final = 1_000.0
 
 
 class Trees:
     """One `Forest` for each scheme that some bucket has."""
-
-    __slots__ = (
-        "_background",
-        "_clock",
-        "_commits",
-        "_costly",
-        "_count",
-        "_damaged",
-        "_default",
-        "_default_scheme",
-        "_engine",
-        "_fenced",
-        "_forests",
-        "_forget",
-        "_moved",
-        "_moving",
-        "_scheduler",
-        "_special",
-        "_unhashed",
-        "_view",
-        "_walking",
-        "leaf_count",
-        "partitions",
-        "update",
-    )
 
     def __init__(
         self,
@@ -101,54 +65,56 @@ class Trees:
         self._background = background
         self._clock = clock
         self._scheduler = scheduler
-        self._fenced = fenced
+        self._disk_failed = fenced
         self._forget = forget
         self._count = count
         self.partitions = view.ring.partitions
         self.leaf_count = leaves_per_partition(self.partitions)
         self._unhashed: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
-        """Partition → up to which storage key the walk has come, in the order in which they are walked."""
+        """Partition that is being rebuilt → the last storage key that the walk has read. They are walked in this
+        order."""
         self._damaged: dict[bytes, None] = {}
-        """Storage keys of damaged records that no tree holds any more, the oldest find first."""
+        """The storage keys of damaged records that are in no tree, oldest first. Forgetting one only costs a
+        rebuild."""
         self._walking = False
         self._costly = True
-        """Did the last step find records? One that finds none needs no admission."""
+        """True if the last step found records. A step after an empty one needs no admission."""
         self._moving: dict[int, None] = {}
-        """Partitions in which the records of buckets have yet to be moved to other trees."""
+        """The partitions in which records have yet to be moved to the trees of another scheme."""
         self._moved: dict[bytes, Scheme] = {}
-        """Those buckets → in which trees their records are there."""
+        """Bucket whose records are being moved → the scheme whose trees still hold them."""
         self._default_scheme, self._special = self._schemes()
-        """The scheme of most buckets, and of those that have another one."""
+        """The scheme of the default bucket, and of each bucket that has another one."""
         self._forests: dict[Scheme, Forest] = {}
         self.update: Update
-        """update(key, delta): a record has changed; `delta` = old digest XOR new digest (0: none, or a damaged one)."""
+        """Must be called for every change of a record. The digest of a damaged record counts as 0."""
         self._take_shape({})
 
-    # --- what the trees say ---
+    # --- queries ---
 
     def ready(self, partition: int, n: int) -> bool:
-        """Is the tree exact now?"""
+        """True if the tree of this partition and scheme is exact now."""
         resting = partition not in self._unhashed and partition not in self._moving
-        return resting and n in self._forests and not self._fenced()
+        return resting and n in self._forests and not self._disk_failed()
 
     def tree(self, partition: int, n: int) -> HashTree:
-        """A copy of the tree as it is now. Only if it is `ready`."""
+        """A copy of a tree, which must be `ready`."""
         assert self.ready(partition, n), "asked for a tree that is not ready"
         return self._forests[n].tree(partition)
 
     def root(self, partition: int, n: int) -> int:
-        """The root of `tree(partition, n)`, at once. Only if it is `ready`."""
+        """The root of a tree, which must be `ready`."""
         assert self.ready(partition, n), "asked for the root of a tree that is not ready"
         return self._forests[n].roots[partition]
 
     def empty(self) -> bool:
-        """Is it certain that there is no record at all?"""
+        """True if it is certain that this node holds no record."""
         return (
             not self._unhashed and not self._moving and not any(any(forest.roots) for forest in self._forests.values())
         )
 
     def schemes(self) -> list[Scheme]:
-        """Every scheme that some bucket has, that of the defaults first."""
+        """All schemes that buckets have, the default one first."""
         return list(self._forests)
 
     def scheme_of(self, key: bytes) -> Scheme:
@@ -156,7 +122,7 @@ class Trees:
         return self._special.get(bucket_name(key[3 : 3 + key[2]]), self._default_scheme)
 
     def counts_as_absent(self, key: bytes) -> bool:
-        """Is the record under `key` known to be damaged, and in no tree?"""
+        """True if the record under `key` is known to be damaged, and is in no tree."""
         return key in self._damaged
 
     def damaged_keys(self) -> list[bytes]:
@@ -164,18 +130,18 @@ class Trees:
         return list(self._damaged)
 
     def holds_nothing(self, partition: int, scheme: Scheme) -> bool:
-        """Is it certain that there is no record in it, of the buckets of this scheme?"""
+        """True if it is certain that a partition holds no record of the buckets of `scheme`."""
         return partition not in self._unhashed and self._forests[scheme].empty(partition)
 
     def report(self) -> dict[str, Any]:
-        """For people."""
+        """The part of `status` that describes the trees."""
         return {
             "partitions": self.partitions,
-            "ready": 0 if self._fenced() else self.partitions - len({**self._unhashed, **self._moving}),
+            "ready": 0 if self._disk_failed() else self.partitions - len({**self._unhashed, **self._moving}),
             "damaged_records": len(self._damaged),
         }
 
-    # --- making them exact ---
+    # --- starting and rebuilding ---
 
     def start(self) -> None:
         """Load what a clean stop has saved, and remove it from the disk before anything else is written.
@@ -198,10 +164,10 @@ class Trees:
 
     def save(self) -> None:
         """Write the trees at a clean stop. Nothing may be written after it."""
-        if self._fenced() or self._commits.failed or self._commits.queued_between(b"", b"\xff\xff"):
+        if self._disk_failed() or self._commits.failed or self._commits.queued_between(b"", b"\xff\xff"):
             log.info("the hash trees are not saved; the next start rebuilds them")
             return
-        # Which damaged records the trees lack is not saved; what the next start finds of them may be whole again.
+        # The damaged keys are not saved, so the next start rebuilds their partitions.
         damaged = dict.fromkeys(key[0] << 8 | key[1] for key in self._damaged)
         try:
             save_trees(self._engine, self._shape(), self._forests, list({**self._unhashed, **self._moving, **damaged}))
@@ -211,7 +177,7 @@ class Trees:
         self.update = _refuse
 
     def rebuild(self, partition: int) -> None:
-        """Make the trees of a partition anew from its records, in the background."""
+        """Rebuild the trees of a partition from its records, in the background."""
         self._discard(partition)
         self._choose_update()
         self._walk_soon()
@@ -223,21 +189,20 @@ class Trees:
         self._walk_soon()
 
     def found_damaged(self, key: bytes) -> bool:
-        """The record under `key` turned out to be damaged; false if that was known."""
+        """Take a damaged record out of the trees. False if the damage was already known."""
         if key in self._damaged:
             return False
         self._remember_damaged(key)
-        partition = key[0] << 8 | key[1]
-        walked = self._unhashed.get(partition)
-        if walked is None or key <= walked:
-            self._discard(partition)
-            self._walk_soon()
-        self._choose_update()
+        self._rebuild_around(key)
         return True
 
     def found_whole(self, key: bytes) -> None:
-        """A record that was read as damaged can be read after all: the disk or the way from it is to be mistrusted."""
+        """Put a record back into the trees that was reported as damaged, and has now been read intact."""
         del self._damaged[key]
+        self._rebuild_around(key)
+
+    def _rebuild_around(self, key: bytes) -> None:
+        """Rebuild the partition of `key`, unless a running rebuild has yet to reach the key."""
         partition = key[0] << 8 | key[1]
         walked = self._unhashed.get(partition)
         if walked is None or key <= walked:
@@ -246,7 +211,7 @@ class Trees:
         self._choose_update()
 
     def buckets_changed(self) -> None:
-        """The buckets' properties have changed: if the scheme of one has, its records belong into another tree."""
+        """Call this when the properties of buckets change. A bucket with a new scheme moves to other trees."""
         default, special = self._schemes()
         if (default, special) == (self._default_scheme, self._special):
             return
@@ -274,19 +239,19 @@ class Trees:
         self._choose_update()
         self._walk_soon()
 
-    # --- inside ---
+    # --- schemes and updates ---
 
     def _shape(self) -> Shape:
         return Shape(self.partitions, self.leaf_count, self._default_scheme, self._special)
 
     def _schemes(self) -> tuple[Scheme, dict[bytes, Scheme]]:
-        """That of most buckets, and of those that have another one."""
+        """The scheme of the default bucket, and of each bucket that has another one."""
         default = self._view.bucket(DEFAULTS).scheme
         named = self._view.named()
         return default, {bucket: named[bucket].scheme for bucket in sorted(named) if named[bucket].scheme != default}
 
     def _take_shape(self, heirs: dict[Scheme, Scheme]) -> None:
-        """One forest for each scheme. Those that are there go on as the one that `heirs` says."""
+        """Create one forest for each scheme. An existing forest becomes part of the one that `heirs` maps it to."""
         before, self._forests = self._forests, {}
         for scheme in [self._default_scheme, *sorted(set(self._special.values()))]:
             found: Forest | None = None
@@ -301,7 +266,7 @@ class Trees:
         self._choose_update()
 
     def _choose_update(self) -> None:
-        """In the usual case a write costs no more than its two places in the arrays."""
+        """Let writes go straight to the default forest, unless some need one of the checks in `_update_with_care`."""
         usual = not (self._special or self._unhashed or self._moving or self._damaged)
         self.update = self._default.update if usual else self._update_with_care
 
@@ -323,7 +288,7 @@ class Trees:
             del self._damaged[next(iter(self._damaged))]
 
     def _discard(self, partition: int) -> None:
-        """Empty the trees of a partition, for the walk to fill them from its beginning."""
+        """Empty the trees of a partition, so that the walk rebuilds them from its first key."""
         for forest in self._forests.values():
             forest.clear(partition)
         self._moving.pop(partition, None)
@@ -337,9 +302,9 @@ class Trees:
             self._scheduler.call_soon(self._walk)
 
     def _walk(self) -> None:
-        """One step: as many records as are admitted, of one partition or of several small ones."""
-        if self._fenced():
-            self._scheduler.call_later(FENCED_RETRY_MS, self._walk)
+        """Take one step of the moves and rebuilds, with as many records as are admitted."""
+        if self._disk_failed():
+            self._scheduler.call_later(DISK_RETRY_MS, self._walk)
             return
         granted = TOKENS_PER_STEP_MAX
         if self._costly:
@@ -359,7 +324,7 @@ class Trees:
                 left -= self._walk_on(partition, left)
         except StorageError as error:
             log.error("cannot rebuild the hash trees: %s", error)
-            self._scheduler.call_later(FENCED_RETRY_MS, self._walk)
+            self._scheduler.call_later(DISK_RETRY_MS, self._walk)
             return
         self._costly = left < limit
         self._choose_update()
@@ -367,7 +332,8 @@ class Trees:
         self._walk_soon()
 
     def _walk_on(self, partition: int, limit: int) -> int:
-        """Take in up to `limit` more records of a partition; returns how many there were, `limit` if more follow."""
+        """Add up to `limit` more records of a partition to its trees. Returns their number, or `limit` if more
+        follow."""
         walked = self._unhashed[partition]
         begin = walked + b"\x00" if walked else partition.to_bytes(2, "big")
         digests, last = self._digests(begin, (partition + 1).to_bytes(2, "big"), limit)
@@ -381,7 +347,8 @@ class Trees:
         return len(digests)
 
     def _move(self, partition: int) -> int:
-        """Take the records of the moved buckets out of the trees that hold them, and into those where they belong."""
+        """Move the records of the buckets in `_moved` to their new trees, in one partition. Returns how many were
+        read."""
         count = 0
         moved = {one: holder for bucket, holder in self._moved.items() for one in bucket_prefixes(partition, bucket)}
         for prefix, holder in moved.items():
@@ -389,7 +356,7 @@ class Trees:
             digests, last = self._digests(prefix, prefix_end(prefix), MOVED_RECORDS_MAX)
             count += len(digests)
             if last or damaged or self._holds_damaged(prefix):
-                # Too much at once, or the tree holds what cannot be read any more, or lacks what can be read again.
+                # There are too many records, or damage makes it uncertain which of them the old tree holds.
                 self._discard(partition)
                 return count
             for key, digest in digests.items():
@@ -402,7 +369,8 @@ class Trees:
         return any(key.startswith(prefix) for key in self._damaged)
 
     def _digests(self, begin: bytes, end: bytes, limit: int) -> tuple[dict[bytes, int], bytes]:
-        """(storage key → digest of what is under it, the last key looked at or empty if that was the end)."""
+        """The digests of up to `limit` records by storage key, and the last key read (empty at the end of the
+        range)."""
         digests: dict[bytes, int] = {}
         size_bytes = 0
         last = b""
@@ -411,17 +379,17 @@ class Trees:
             if len(digests) >= limit or size_bytes >= STEP_BYTES_MAX:
                 upto = last + b"\x00"
                 break
-            # What an earlier release took for a key is in no tree; the sweep reports it.
+            # Early releases may have stored malformed keys. They are in no tree, and the sweep reports them.
             digests[key] = self._digest(key, stored) if is_storage_key(key, self.partitions) else 0
             size_bytes += len(stored)
             last = key
-        # What this turn has queued is not in the engine yet, and is what the record is now.
+        # Queued writes are newer than the engine. Flushing them would run their callbacks in the middle of this step.
         for key, queued in self._commits.queued_between(begin, upto):
             digests[key] = self._digest(key, queued) if queued is not None else 0
         return digests, last if upto != end else b""
 
     def _digest(self, key: bytes, stored: bytes) -> int:
-        """The digest of a record that the walk meets, 0 if it is damaged."""
+        """The digest of a stored record, or 0 if it is damaged. Also updates the list of damaged keys."""
         try:
             digest: int = unpack(key, stored)[0]
         except DamagedRecord as error:
