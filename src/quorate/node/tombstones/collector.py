@@ -1,23 +1,14 @@
-"""Collecting tombstones and expired values: the proof by all members, twice, and the removal (see
-`node.tombstones.rules` for why).
+"""Runs the protocol that removes tombstones and expired values. `node.tombstones.rules` says why it is safe.
 
-For each key the first of its replicas is the one that acts; the others only answer. Its sweep brings the keys whose
-records hold something dead since before the horizon, in batches.
+The first replica of a key leads, with batches of dead records that its sweep has found.
 
-1. It asks every member of the cluster. Replicas confirm that they hold the very same record, all others that they hold
-   nothing of the key, neither a hint nor a record that they keep no more. They sync before they answer.
-2. After `collect_quiet_ms` it asks again. A member confirms only if it has run for all of that time, so that nothing
-   older is left in its memory. It also notes that the collection is about to take place
-   (`node.tombstones.stamps`).
-3. Then all replicas remove what is dead, from each record that is still the same. Whoever misses that keeps something
-   dead, which spreads at worst as that, and is collected later.
+1. It asks every member to confirm that it has no older copy. Members sync before they answer.
+2. After `collect_quiet_ms` it asks again. A member confirms only if it has run for all that time, and records the
+   collection's stamp.
+3. All replicas remove what is dead from each record that has not changed.
 
-Many batches are under way at a time, so the rate depends neither on the round trip nor on the quiet time. A proof is
-kept in memory only (`waiting_proofs`): a restart forgets it, and the next sweep begins anew. A member that cannot be
-reached, is fenced, lags, is being filled, or whose clock is behind, prevents collections and nothing else; so does a
-change of the members that is under way.
-
-Invariants: mints no versions; removes no record without the proof of all members; everything is bounded.
+Many batches run concurrently, so the rate depends neither on the round trip nor on the quiet time. Proofs are kept only
+in memory: after a restart, the next sweep proposes their records again.
 """
 
 from __future__ import annotations
@@ -61,16 +52,16 @@ log = logging.getLogger(__name__)
 _ROOM_INTERVAL_MS = 1_000.0
 _FLIGHT_INTERVAL_MS = 20.0
 _REMEMBERED_QUIET_TIMES = 10
-"""A second question that has not come after this many quiet times will not come."""
+"""A member forgets its confirmation if the second round has not come after this many quiet times."""
 _RETRY_INTERVAL_MS = 1_000.0
 _TIMER_TOLERANCE_MS = 5.0
-"""A loop may run a timer this much early."""
+"""How early the event loop may run a timer."""
 _QUIET_SHARE = 0.95
-"""Of the quiet time, by a member's own clock: monotonic clocks do not run equally fast."""
+"""The share of the quiet time that must have passed on a member's own clock. Clocks do not run equally fast."""
 
 
 class _InFlight:
-    """Coroutines that run side by side, in a bounded number."""
+    """Runs a bounded number of coroutines concurrently."""
 
     def __init__(self, ports: Ports) -> None:
         self._ports = ports
@@ -89,10 +80,10 @@ class _InFlight:
 
 
 class TombstoneCollector:
-    """Both sides: the first replica's batches, and the handlers of CollectAsk and Collect."""
+    """Leads the collection of this node's batches, and answers `CollectAsk` and `Collect` from other members."""
 
     def __init__(self, node: NodeContext, guests: Callable[[], bool]) -> None:
-        """`guests()`: is any node connected that has left the cluster, and may still hand over what it holds?"""
+        """`guests()` is true while a former member is connected, and may still hand over records."""
         self._ports = node.ports
         self._read_only_mode = node.read_only_mode
         self._view = node.view
@@ -106,58 +97,56 @@ class TombstoneCollector:
         self._requests = FairShare(node.ports)
         self._maturing = False
         self._stuck = self._stuck_in_last_pass = 0
-        """Overdue records for which there was no proof."""
+        """The number of overdue records that the members did not confirm, in this pass of the sweep and in the last."""
         self._confirmed_ms: OrderedDict[tuple[int, int], float] = OrderedDict()
-        """(member that asked, stamp) → when this node confirmed it the first time (monotonic)."""
+        """(leading member, stamp) → when this node confirmed the first round, on the monotonic clock."""
         self._prevented_by: list[int] = []
-        """Members without whose word the last collection that was tried did not take place."""
+        """The members that did not confirm the last attempted collection."""
         dispatch = node.peers.dispatch
         dispatch.register({CollectAsk: self.on_ask, Collect: self.on_collect, CollectReply: dispatch.on_reply})
 
     def stop(self) -> None:
-        """Drop the requests that wait: the store is about to be closed."""
+        """Drop the queued requests, because the store is about to be closed."""
         self._requests.clear()
 
     def horizon_ms(self) -> int:
-        """What has been dead since before this, in Unix milliseconds by this node's clock, may be collected.
+        """The Unix milliseconds before which a sibling must have died to be collected.
 
-        Never later than the quiet time ago, so that what is under way when a proof begins is not dead yet.
+        It is at least the quiet time ago, so no write that is in flight when a proof begins can be dead already.
         """
         options = self._ports.options
         return self._ports.clock.wall_ms() - max(options.grace_ms, options.collect_quiet_ms)
 
     def forget_proofs(self) -> None:
-        """A member was restarted, and will not confirm once more what it confirmed before.
+        """Drop all waiting proofs, because a member has restarted and would refuse their second round.
 
-        To ask all the same would do harm: the others would write down a collection that did not take place, and a
-        member that was set back meanwhile would take it for one that it had missed.
+        The others would otherwise record a collection that never happens, and a member that was set back would think
+        that it had missed it.
         """
         self._stuck += self.waiting.overdue
         self.waiting = WaitingProofs()
 
     def backlog(self) -> int:
-        """About how many records should have been removed by now, of those whose first replica this node is."""
+        """An estimate of the records that should have been removed by now, among those whose first replica is this
+        node."""
         return self.waiting.overdue + max(self._stuck, self._stuck_in_last_pass)
 
     def on_pass_ended(self) -> None:
-        """The sweep has proposed again whatever had no proof before."""
+        """Call this after each pass of the sweep, which has proposed the unconfirmed records again."""
         self._stuck_in_last_pass, self._stuck = self._stuck, 0
 
     def waits_for(self) -> list[int]:
-        """Members that have to come back, or to be replaced or removed, before anything can be collected."""
+        """The disconnected members that must return, or be replaced or removed, before anything can be collected."""
         return [member for member in self._prevented_by if not self._peers.connected(member)]
 
     # --- the first replica ---
 
     def waiting_between(self, lowest: bytes, highest: bytes) -> set[int]:
-        """Digests of records between these storage keys that need not be proposed again."""
+        """The digests of records between these storage keys that await their second round, and need no new proposal."""
         return self.waiting.digests_between(lowest, highest, self._view.version)
 
     async def propose(self, batch: Batch) -> None:
-        """Begin to ask all members about records that this node holds; what all confirm is collected in due time.
-
-        Waits while too many batches are under way.
-        """
+        """Begin the collection of a batch. Waits while too many batches are in progress."""
         assert 0 < len(batch.entries) <= COLLECT_ENTRIES_MAX
         while not self._has_room():
             await pause(self._ports, _ROOM_INTERVAL_MS)
@@ -166,7 +155,7 @@ class TombstoneCollector:
         self._first_questions.start(self._prove(batch))
 
     def _has_room(self) -> bool:
-        """Every member must remember the batches of all members."""
+        """True if this node is below its share of batches. Every member must remember the batches of all members."""
         share = max(1, COLLECT_PROOFS_REMEMBERED_MAX // (1 + len(self._view.other_numbers)))
         batches = len(self.waiting) + self._first_questions.count + self._second_questions.count
         return batches < share and self.waiting.size_bytes < COLLECT_WAITING_BYTES_MAX
@@ -192,14 +181,14 @@ class TombstoneCollector:
         self._ports.scheduler.call_later(quiet_ms, self._mature)
 
     def _new_stamp(self, partitions: list[int], horizon_ms: int) -> int:
-        """Members tell this node's batches apart by their stamps, and several may begin in one millisecond."""
+        """A stamp that no batch of this node has yet. Several batches may begin in the same millisecond."""
         stamp = self._storage.stamps.next_stamp(partitions, self._view.ring.last_number, horizon_ms)
         while (self._ports.number, stamp) in self._confirmed_ms:
             stamp += 1
         return stamp
 
     async def _confirmed_by_all(self, entries: list[Entry], terms: Terms, again: bool) -> list[Entry]:
-        """Those of `entries` that every member has confirmed, this one included. Raises `StorageError`."""
+        """The `entries` that every member has confirmed, including this one. Raises `StorageError`."""
         others, version = self._others(), terms.ring_version
         out_of_reach = [member for member in others if not self._peers.usable(member)]
         if out_of_reach or self._read_only_mode.broken or self._view.version != version:
@@ -224,17 +213,17 @@ class TombstoneCollector:
         return [entries[place] for place in places] if await self._synced() else []
 
     def _others(self) -> Sequence[int]:
-        """Who has to confirm, beside this node: all other members, in reach or not."""
+        """The other members that must confirm: all of them, reachable or not."""
         return self._view.other_numbers
 
     def _mature(self) -> None:
-        """Ask again about the batches whose time has come."""
+        """Begin the second round of the batches that are due."""
         if not self._maturing:
             self._maturing = True
             run(self._ask_again(), lambda _: None)
 
     async def _ask_again(self) -> None:
-        """One batch in each turn of the loop."""
+        """Start the second round of one due batch in each iteration of the event loop."""
         while self._is_due():
             await admission(self._ports, self._load.background, 1)
             await self._second_questions.room()
@@ -276,11 +265,11 @@ class TombstoneCollector:
         self._ports.count("collections_missed", len(silent))
 
     def _replicas(self, entries: Sequence[Entry]) -> list[int]:
-        """Who may have to remove any of these."""
+        """The members that replicate any of `entries`."""
         return list(dict.fromkeys(member for _, replicas, _ in self._runs(entries) for member in replicas))
 
     def _synced(self) -> Wait[bool]:
-        """Everything that this node has stored so far is on its disk, or False."""
+        """Wait until all writes so far are on the disk. False if the disk has failed."""
         return Wait(lambda resume: self._storage.commits.wait(True, lambda _, durable: resume(durable), None))
 
     # --- every member ---
@@ -292,7 +281,7 @@ class TombstoneCollector:
         self._requests.add(self._obey, member, message, age_ms)
 
     def _answer(self, member: int, message: CollectAsk, age_ms: float) -> None:
-        """Confirm what this node holds, once it is on the disk: a yes that a power cut takes back proves nothing."""
+        """Answer a `CollectAsk`. A confirmation waits for an fsync, or a power failure could undo what it confirms."""
         if not self._admits(member, message, age_ms):
             return
         try:
@@ -309,7 +298,7 @@ class TombstoneCollector:
         self._storage.commits.wait(True, synced, None)
 
     def _consider(self, member: int, message: CollectAsk) -> CollectReply:
-        """This node's answer, which counts once all that it has written is synced. Raises `StorageError`."""
+        """This node's answer to a `CollectAsk`. It counts only after an fsync. Raises `StorageError`."""
         partitions, stamp = partitions_of(message.entries), message.stamp
         now_ms = self._ports.clock.monotonic_ms()
         if self._guests():
@@ -338,7 +327,7 @@ class TombstoneCollector:
             remembered.popitem(last=False)
 
     def _obey(self, member: int, message: Collect, age_ms: float) -> None:
-        """Remove what all members have confirmed, wherever this one still holds it."""
+        """Handle a `Collect`: remove the confirmed records that this node still holds unchanged."""
         if not self._admits(member, message, age_ms):
             return
         try:
@@ -354,7 +343,7 @@ class TombstoneCollector:
         self._storage.commits.wait(False, written, None)
 
     def _admits(self, member: int, message: CollectAsk | Collect, age_ms: float) -> bool:
-        """May this be answered? Otherwise it has been refused, or dropped."""
+        """True if the request may be processed. Otherwise it has been refused or dropped here."""
         if message.remaining_ms <= age_ms:
             self._ports.count("expired_requests_dropped")
             return False
@@ -366,7 +355,7 @@ class TombstoneCollector:
         elif self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
             status = Status.OVERLOADED
         elif message.horizon_ms > self.horizon_ms() + self._ports.options.clock_skew_max_ms:
-            # By this node's clock it is too early. One of the two clocks is wrong, and nobody can tell which.
+            # The horizon is too late by this node's clock, and either of the two clocks may be wrong.
             self._ports.count("collections_refused_by_clock")
             status = Status.NOT_READY
         if status != Status.OK:
@@ -375,8 +364,11 @@ class TombstoneCollector:
         return True
 
     def _confirmable(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
-        """The places of those of which this node holds what it should: as a replica the record as it is said to be,
-        with something to collect; otherwise nothing; and no hint in either case. Raises `StorageError`."""
+        """The indexes of the `entries` of which this node has no older copy. Raises `StorageError`.
+
+        A replica must hold exactly that record, with something to collect, and any other member no record. Neither may
+        hold a hint.
+        """
         places: list[int] = []
         for bucket, replicas, run_of_places in self._runs(entries):
             if self._ports.number not in replicas:
@@ -392,7 +384,7 @@ class TombstoneCollector:
         return [place for place in places if not hints.holds(entries[place][0])]
 
     def _remove(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
-        """Collect from those that this node holds as they are said to be: their places. Raises `StorageError`."""
+        """Collect from the `entries` whose digests still match, and return their indexes. Raises `StorageError`."""
         done: list[int] = []
         remove = self._storage.records.remove_read
         for bucket, replicas, run_of_places in self._runs(entries):
@@ -400,7 +392,7 @@ class TombstoneCollector:
                 continue
             found = self._unchanged(entries, run_of_places, bucket)
             if whole and not bucket.serialised:
-                # A key that is named twice must not leave the hash tree twice.
+                # A key that is listed twice must be removed from the hash tree only once.
                 for key, (place, stored) in {entries[one[0]][0]: one for one in found}.items():
                     remove(key, stored, no_waiter, None)
                     done.append(place)
@@ -411,13 +403,13 @@ class TombstoneCollector:
         return done
 
     def _shrink(self, key: bytes, stored: Stored, bucket: BucketView, horizon_ms: int) -> bool:
-        """Remove what is dead from one record. False if that is nothing."""
+        """Remove what is dead from one record. False if nothing is."""
         record, storage = _decoded(stored), self._storage
         if record is None:
             return False
         left = collected(record, horizon_ms)
         if left is record or (left is not None and bucket.serialised):
-            return False  # A register goes as a whole.
+            return False  # A conflicts=none record is removed only as a whole.
         self._ports.count("siblings_collected", len(record.siblings) - (len(left.siblings) if left is not None else 0))
         if left is not None:
             storage.records.replace_collected(key, stored[0], encode_record(left), no_waiter, None)
@@ -426,7 +418,7 @@ class TombstoneCollector:
         return True
 
     def _runs(self, entries: Sequence[Entry]) -> Iterator[tuple[BucketView, tuple[int, ...], range]]:
-        """(bucket, replicas, places) of each run of entries that share their partition and bucket."""
+        """Group consecutive `entries` that share a partition and bucket, as (bucket, replicas, indexes)."""
         first = 0
         while first < len(entries):
             key = entries[first][0]
@@ -438,7 +430,7 @@ class TombstoneCollector:
             first = end
 
     def _unchanged(self, entries: Sequence[Entry], places: range, bucket: BucketView) -> list[tuple[int, Stored]]:
-        """The records at these places that are intact, have the given digest, and that no transaction needs."""
+        """The records at these indexes that are intact, have the listed digest, and that no transaction needs."""
         read = self._storage.records.read_many([entries[place][0] for place in places])
         found = [(place, one) for place, one in zip(places, read, strict=True) if one and one[0] == entries[place][1]]
         return [one for one in found if pending_in(one[1][2]) is None] if bucket.serialised else found
@@ -452,6 +444,6 @@ def _decoded(stored: Stored) -> Record | None:
 
 
 def _confirmed(confirmations: Answers, member: int) -> frozenset[int]:
-    """The places that `member` confirmed; none if it did not answer, or refused."""
+    """The indexes that `member` has confirmed. Empty if it has refused or not answered."""
     answer: CollectReply | None = confirmations.get(member)
     return frozenset(answer.places) if answer is not None and answer.status == Status.OK else frozenset()

@@ -1,9 +1,7 @@
-"""Held keys: before a node deletes its copies of some keys, it asks the replicas whether they hold them.
+"""Tells a peer which of its records this node holds too, before the peer removes its own copies.
 
-The answering side. A batch of keys with their digests comes in, and the places go back of which this node holds just
-that. What a node keeps no more it sends then (`sweep`); so clearing out costs a list of digests where replicas agree,
-which is nearly everywhere. What a node may have kept too long it forgets (`missed_collections`); so this node answers
-only if it can tell.
+The sweep and conversions then send only the records that are missing, so replicas that agree exchange only digests. A
+store that was set back instead removes the records that no replica holds (`missed_collections`).
 """
 
 from __future__ import annotations
@@ -19,10 +17,10 @@ from quorate.node.tombstones.stamps import NONE, Stamps
 
 
 class HeldKeys:
-    """Handler of HoldsAsk."""
+    """Handles `HoldsAsk`."""
 
     def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
-        """`meet(stamps)`: a peer knows these collections."""
+        """`meet(stamps)` is called with the collections that a request reveals."""
         self._ports = node.ports
         self._read_only_mode = node.read_only_mode
         self._view = node.view
@@ -33,7 +31,7 @@ class HeldKeys:
         node.peers.dispatch.register({HoldsAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply})
 
     def on_holds_ask(self, member: int, message: HoldsAsk, age_ms: float) -> None:
-        """Raises `PeerError` if the batch is larger than any that this program sends, or a key is none."""
+        """Raises `PeerError` if the request has too many entries or a malformed key."""
         if len(message.entries) > HOLDS_ENTRIES_MAX:
             raise PeerError(f"a peer asked about {len(message.entries)} keys at once; {HOLDS_ENTRIES_MAX} are allowed")
         if message.remaining_ms <= age_ms:
@@ -64,17 +62,17 @@ class HeldKeys:
             return
 
         def synced(_: object, durable: bool) -> None:
-            # What the peer forgets on this word must survive a loss of power here.
+            # The peer may delete what this reply lists, so it must survive a power failure here.
             status = Status.OK if durable else Status.FENCED
             self._ports.transport.send(member, HoldsReply(message.id, status, places if durable else []))
 
         self._storage.commits.wait(True, synced, None)
 
     def _can_tell(self, partition: int, strictly: bool) -> bool:
-        """Is what this node says of a partition to be believed? `strictly`: the peer forgets what is not held here.
+        """True if this node can answer for a partition. With `strictly`, the peer will remove what is not held here.
 
-        A store that missed no collection has all old copies that there are, also while it is filled: it was set back by
-        less than the peer, and lacks only what is younger. A new disk has missed them all.
+        A store that has missed no collection still has all old records, even while it bootstraps: it lacks only newer
+        ones. A new disk has missed every collection.
         """
         return partition not in (self._storage.stamps.missed if strictly else self._bootstrap.held_back)
 

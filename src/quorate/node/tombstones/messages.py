@@ -31,24 +31,24 @@ def check_stamp(checks: Checks, stamp: int) -> None:
 
 
 class CollectReply(PeerReply, frozen=True, tag=26):
-    """The answer to both: the places in `entries` for which it is so (`CollectAsk`), or was done (`Collect`)."""
+    """Lists the indexes of the `entries` that the member has confirmed (`CollectAsk`) or removed (`Collect`)."""
 
     places: Places
     latest_ms: Count = 0
-    """The latest time of any stamp that the answering node knows in these partitions, if that of the question's was too
-    early."""
+    """If the request's stamp was too early, the latest stamp time that the member knows in these partitions."""
 
     def check(self, checks: Checks) -> None:
         checks.time(self.latest_ms)
 
 
 class Collect(PeerRequest, frozen=True, tag=25):
-    """All replicas hold these: remove what has been dead since before `horizon_ms`, wherever the digest still fits."""
+    """Tells a replica to remove what has been dead since before `horizon_ms` from each record whose digest still
+    matches."""
 
     horizon_ms: Count
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=COLLECT_ENTRIES_MAX)]
     whole: bool = False
-    """As in `CollectAsk`."""
+    """True if every record is entirely dead, as in `CollectAsk`."""
 
     replies = (CollectReply,)
 
@@ -57,19 +57,20 @@ class Collect(PeerRequest, frozen=True, tag=25):
 
 
 class CollectAsk(PeerRequest, frozen=True, tag=24):
-    """The proof that precedes every collection, asked of every member. A replica of a storage key confirms that it
-    holds just the record with this digest, with something in it that has been dead since before `horizon_ms` (Unix
-    milliseconds); any other member, that it holds nothing of the key."""
+    """Asks a member to confirm that it has no older copy of some records, given as (storage key, digest).
+
+    A replica confirms that it holds exactly that record, and that part of it has been dead since before `horizon_ms`
+    (Unix milliseconds). Any other member confirms that it holds nothing of the key.
+    """
 
     horizon_ms: Count
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=COLLECT_ENTRIES_MAX)]
     stamp: Hash
-    """See `node.tombstones.stamps`."""
+    """Identifies this collection (`node.tombstones.stamps`)."""
     again: bool
-    """The second time, after a quiet time: all have confirmed the first."""
+    """True in the second round, which follows `collect_quiet_ms` after all members have confirmed the first."""
     whole: bool = False
-    """The sender has found each of these records dead as a whole. A replica whose digest is
-    the same has the same bytes, and need not decode them."""
+    """True if the sender found every record entirely dead. A replica with the same digest need not decode it."""
 
     replies = (CollectReply,)
 
@@ -79,9 +80,9 @@ class CollectAsk(PeerRequest, frozen=True, tag=24):
 
 
 class HoldsReply(PeerReply, frozen=True, tag=47):
-    """The places in `entries` of which this replica holds just that; whatever else there is, it should be sent.
+    """Lists the indexes of the `entries` that this replica holds with exactly that digest.
 
-    `NOT_READY`: it missed that collection as well, or its copy is not whole. `confirmed` is its own stamp then.
+    `NOT_READY` means that its own store was set back too. `confirmed` is then the latest stamp that it has confirmed.
     """
 
     places: Places
@@ -92,8 +93,10 @@ class HoldsReply(PeerReply, frozen=True, tag=47):
 
 
 class HoldsAsk(PeerRequest, frozen=True, tag=46):
-    """The sender would forget these, as (storage key, digest): it is no replica of them any more. Or (`stamp` not 0) it
-    missed the collection with this stamp, in the one partition that all are of, and they may have been collected."""
+    """Asks a replica which of some records, given as (storage key, digest), it holds on disk.
+
+    A nonzero `stamp` names a collection that the sender has missed. The sender will remove what no replica holds.
+    """
 
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=HOLDS_ENTRIES_MAX)]
     stamp: Hash = 0

@@ -1,34 +1,26 @@
-"""Missed collections: what a store does that was set back, and may hold copies of what was deleted and forgotten since.
+"""Cleans a store that was set back to a snapshot, and may hold values whose tombstones have been removed since.
 
-Nothing is collected without the word of every member, so a store that was merely off, cut off or suspended has missed
-nothing, however long that took. Only a store that was set back to an older state, from a snapshot or a copied disk, can
-have. It finds out when it introduces itself (`node.tombstones.stamps`), and then, partition by partition:
+A store that was only switched off or cut off has missed nothing, because collection waits for every member. One that
+was set back finds out when it connects (`node.tombstones.stamps`). For each affected partition:
 
-1. It *holds the partition back*: it neither answers for it nor takes anything for it, and gives nothing of it away.
-2. If it has met peers before, in this incarnation, it tells them what it has learned, since one of them may have been
-   set back as well, and waits for `collect_quiet_ms`: until then everything older has left its memory, and theirs.
-3. It goes through its records and hints. Those with an event that is later than the collection cannot have been
-   collected. The others it offers to the key's other replicas, and it removes what none of them holds just so: that was
-   deleted, or overwritten, and comes back from them if it was not. Which replicas there are, only the newest ring says
-   that any peer goes by: this store's own may be as old as its copies.
-4. From then on it takes part again, and is filled by exchanges (`bootstrap`) before it counts for reads.
+1. It *holds the partition back*: it neither serves, accepts nor sends its records.
+2. If this process has already met peers, one of them may have been set back too. It tells them, and waits for
+   `collect_quiet_ms`, until no old version is left in anyone's memory.
+3. It asks the other replicas, by the newest ring, about each record and hint from before the collection. It removes
+   those that none of them holds exactly. If one was only overwritten, repair brings the newer version.
+4. It releases the partition, which then bootstraps before it counts for reads.
 
-If all replicas of a key were set back, nobody can tell what was deleted since. Then the one that took part in the
-latest collections keeps what it has, and the others go by it: a cluster restored from its backups empties nothing.
+If all replicas were set back, the one with the latest stamp keeps its records, and the others follow it. So a cluster
+that is restored from its backups loses nothing.
 
-A store that was set back may also have missed a bucket's change from `conflicts=none`. Its registers can hold proposals
-that were never decided, which would now merge like writes. It treats them as old copies, in all partitions: the change
-has put every decided value on all replicas (`node.buckets.conversion_rules`). The bucket may even be `conflicts=none`
-again. The ring then shows a plan that this store took part in and does not remember, and all ballots from before that
-plan are old.
+Such a store may also have missed two kinds of change to buckets. It then cleans all partitions:
 
-If it has missed that the entries of deleted buckets were freed, their records would be live again
-(`node.buckets.vacant_buckets`). It then treats all records as old copies.
+- A bucket has left `conflicts=none`, even if only for a while. Proposals that were never decided would now merge like
+  writes, so records with older ballots count as old. The conversion has put every decided value on all replicas.
+- The entries of deleted buckets were freed (`node.buckets.vacant_buckets`). Their records would be live again, so the
+  records of all buckets without an entry count as old.
 
-Invariants: partitions in which nothing was collected without this store are not touched; a node that crashes half-way
-begins anew, since its stamps say that it missed something until it is done. Rejected: emptying the partition and
-filling it anew (a moment with one copy less of everything); holding back the whole node (nearly all of it is as good as
-any other copy).
+Invariant: after a crash the work begins again, because the stamps show the missed collection until it is done.
 """
 
 from __future__ import annotations
@@ -69,7 +61,7 @@ FREEING_KEY: Final = b"missed freeing"
 
 
 class MissedCollections:
-    """Of one node. `Bootstrap.held_back` is empty in a healthy one."""
+    """Holds partitions back (`Bootstrap.held_back`) until their old copies are removed."""
 
     def __init__(self, node: NodeContext, introductions: Introductions) -> None:
         self._ports = node.ports
@@ -81,25 +73,23 @@ class MissedCollections:
         self._bootstrap = node.bootstrap
         self._introductions = introductions
         self._has_met = False
-        """Was there any peer in this incarnation of the node? If not, its memory holds nothing of an earlier one, and
-        no peer that may have been set back as well has been told that this one may be used."""
+        """True once this process has met a peer. Until then, no old version can be in memory or in flight."""
         self._due_ms = 0.0
         self._rings: dict[int, int] = {}
-        """Peer → the ring version that it goes by. Older ones may not name all replicas of a key."""
+        """Peer → its ring version. An older ring may not name all replicas of a key."""
         self._running = False
         self._eldest: dict[int, bool] = {}
-        """Partitions in which this node keeps what it has because all other replicas missed more."""
+        """The partitions in which this node keeps its records, because all other replicas have missed more."""
         self._properties = node.view.metadata.read_table().all_properties()
-        """By the previous ring."""
+        """The properties of the buckets in the previous ring."""
         self._version = node.view.version
         self._missed_conversion = False
-        """Also set by a missed freeing, which holds back all partitions in the same way."""
+        """True if this store has missed a change of buckets, of either kind."""
         self._missed_plan = False
         self._missed_freeing = False
 
     def start(self) -> None:
-        """Go on where a former incarnation was interrupted, when peers have had the time to connect. Raises
-        `StorageError`."""
+        """Resume an interrupted cleaning, once peers have had time to connect. Raises `StorageError`."""
         self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
         self._missed_conversion = self._ports.engine.get(Space.META, CONVERSION_KEY) is not None
         self._missed_plan = self._ports.engine.get(Space.META, PLAN_KEY) is not None
@@ -108,8 +98,7 @@ class MissedCollections:
         self._hold_back(list(missed))
 
     def on_ring(self) -> None:
-        """Hold back all partitions if a bucket has left `conflicts=none` while this store may be an older copy, or if
-        a change of `conflicts` has passed, or entries were freed, without it."""
+        """Hold back all partitions if the new ring shows a change of buckets that this store may have missed."""
         before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
         converted = _leaves_none(before, self._properties) and self._may_be_older()
         version, self._version = self._version, self._view.version
@@ -129,7 +118,8 @@ class MissedCollections:
             log.error("could not record that this store has missed a change of buckets: %s", error)
 
     def _may_be_older(self) -> bool:
-        """With `durability=fsync`, a recent snapshot is not filled at first. The node only abstains."""
+        """True if this store may have been set back. With `durability=fsync` it then abstains, but need not
+        bootstrap."""
         abstains = self._storage.registers.abstains(storage_key(0, DEFAULTS, b""))
         return (abstains or bool(self._bootstrap.partitions)) and not self._storage.trees.empty()
 
@@ -141,14 +131,14 @@ class MissedCollections:
         return max(self._rings.values(), default=0)
 
     def on_state(self, peer: int, state: StoreState) -> None:
-        """A peer introduces itself. Raises `StorageError`."""
+        """Compare stamps with a peer that has connected. Raises `StorageError`."""
         self._rings[peer] = state.ring_version
         if self._ports.number == FOUNDER and not state.empty and self._storage.stamps.compare_alone(state.stamps):
             self._storage.commits.wait(False, no_waiter, None)
         self.meet(state.stamps)
 
     def meet(self, stamps: Mapping[int, Stamps]) -> None:
-        """Learn what a peer knows of collections. Raises `StorageError`."""
+        """Merge a peer's stamps, and hold back the partitions with a missed collection. Raises `StorageError`."""
         now_ms = self._ports.clock.monotonic_ms()
         holds_nothing = self._storage.trees.empty() and not self._storage.hints.by_replica
         news = self._storage.stamps.meet(stamps, 0 if holds_nothing else self._ports.number)
@@ -181,7 +171,7 @@ class MissedCollections:
             run(self._until_caught_up(), lambda _: None)
 
     def _refuses(self, member: int, message: Read | Write | PartialWrite | HintedRead | HintedWrite) -> bool:
-        """Answer a request for a partition that is held back."""
+        """Refuse a request if its partition is held back. True if it was refused."""
         if int.from_bytes(message.key[:2], "big") not in self._bootstrap.held_back:
             return False
         kind = ReadReply if isinstance(message, Read | HintedRead) else WriteReply
@@ -197,14 +187,14 @@ class MissedCollections:
         self._running = False
 
     async def _look(self) -> None:
-        """Get rid of old copies wherever that is possible now."""
+        """Remove the old copies of each held-back partition whose other replicas can answer now."""
         try:
             for partition in list(self._bootstrap.held_back):
                 if await self._without_old_copies(partition):
                     self._release(partition)
             self._catch_up()
             if self._missed_conversion and not self._bootstrap.held_back:
-                self._storage.commits.put_meta(CONVERSION_KEY, None)  # After the removals.
+                self._storage.commits.put_meta(CONVERSION_KEY, None)  # This is queued after the removals.
                 if self._missed_freeing:
                     self._storage.commits.put_meta(FREEING_KEY, None)
                 if self._missed_plan:
@@ -215,7 +205,7 @@ class MissedCollections:
             log.error("old copies could not be looked for: %s", error)
 
     def _release(self, partition: int) -> None:
-        """Nothing here is older than what was collected: take part again."""
+        """Let a partition take part again, now that it has no old copies."""
         self._bootstrap.release(partition)
         if self._eldest.pop(partition, False):
             self._bootstrap.finish(partition)
@@ -223,7 +213,7 @@ class MissedCollections:
             self._peers.dispatch.unscreen()
 
     def _catch_up(self) -> None:
-        """What is filled, too, or is not replicated here, has caught up."""
+        """Update the stamps of the partitions that are neither held back nor bootstrapping any more."""
         done = [
             p
             for p in self._storage.stamps.missed
@@ -239,7 +229,8 @@ class MissedCollections:
     # --- getting rid of old copies ---
 
     async def _without_old_copies(self, partition: int) -> bool:
-        """Remove every record and hint that may have been collected. False: nobody can tell which, for now."""
+        """Remove every record and hint of a partition that may have been collected. False if that must be tried
+        again."""
         stamps, view, prefix = self._storage.stamps, self._view, partition.to_bytes(2, "big")
         version = view.version
         stamp = stamps.missed.get(partition, 0)

@@ -1,8 +1,7 @@
-"""The stamps of this node's store (`node.tombstones.stamps`), kept on its disk beside the data that they
-speak of.
+"""Stores the collection stamps (`node.tombstones.stamps`) on disk, in the same batches as the data that they describe.
 
-Each partition's stamps are a document of the META space, written in the same batch as whatever they go with. A damaged
-one counts as none: the worst that follows is that this store compares that partition with the others once more.
+Each partition has one document in the META space. A damaged one counts as absent, which at worst causes an unnecessary
+comparison of that partition.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ from quorate.storage.documents import opened, sealed
 log = logging.getLogger(__name__)
 
 PREFIX: Final = b"stamps "
-"""Of the key; the partition follows, in 2 bytes."""
+"""The key of a partition's stamps is this prefix and the partition's number in 2 bytes."""
 
 
 class StampStore(CollectionStamps):
-    """`missed` is empty in a healthy node: that is all that the hot path looks at."""
+    """Collection stamps that queue each change for the disk."""
 
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._commits = commits
@@ -61,7 +60,7 @@ class StampStore(CollectionStamps):
         self._write((partition,))
 
     def _write(self, partitions: Iterable[int]) -> None:
-        """In the batch of this turn."""
+        """Queue the stamps of `partitions` in the current batch."""
         for partition in partitions:
             document = sealed(msgspec.msgpack.encode(self.stamps[partition]))
             self._commits.put_meta(PREFIX + partition.to_bytes(2, "big"), document)

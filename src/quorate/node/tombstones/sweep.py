@@ -1,25 +1,14 @@
-"""The sweep: a walk over everything that this node stores, again and again.
+"""The sweep: a background pass over all records of this node, repeated for as long as it runs.
 
-It does four things with each record that it comes by.
-- It checks it against its checksum, on the disk and not in the cache. A damaged one is reported and
-  counts as lost, in the hash trees too, so that the next exchange with a peer brings it back.
-- If this node is the first of the key's replicas of all regions, and the record holds something dead since before the
-  horizon, it proposes it to the `TombstoneCollector`.
-- If it is, and the bucket keeps only the last of concurrent writes, it drops the others. They stand there since the
-  bucket kept siblings, and would be back if it did so again. After such a change that begins immediately.
-- If this node is no replica of the key any more, since the ring has changed or the bucket's n was lowered, it forgets
-  the record once all who are hold the same or newer. Until then nothing of that key is collected. After a change of the
-  ring, or of a bucket's n, that begins immediately. A node that was given up keeps some (`node.transactions.withheld`).
+- It verifies each record's checksum on the disk. Anti-entropy then restores a damaged one.
+- On a key's first replica, it proposes records with something dead to the `TombstoneCollector`. In a last-write-wins
+  bucket, it also drops the siblings that remain from an earlier setting of `conflicts`.
+- It hands over *strays*, the records of keys that this node no longer replicates, and then removes them.
 
-A pass reads chunks that are bounded in records and bytes, as background work is admitted. The pauses between them
-shrink as the store grows, so that a pass takes at most half of its interval. It begins at a random partition, so that
-nodes that are often restarted do not always look at the same ones.
+After a change of the ring, strays and siblings are handled immediately, without waiting for the next pass.
 
-Invariants: nothing that is stored can end it, neither a record that cannot be read nor a failing disk;
-should a bug end a pass, the next one begins all the same; it reads no record into the cache, where it would push out
-what clients use.
-Rejected: a queue of what was deleted, to be looked at when its time has come (to be kept on the disk, through crashes
-and repairs that bring tombstones in; and the records have to be read now and then in any case, for their checksums).
+The pauses between chunks shrink as the store grows, so that a pass takes at most half of its interval. A pass begins at
+a random partition, in case the node restarts often. Neither a bad record nor a failed pass prevents the next pass.
 """
 
 from __future__ import annotations
@@ -61,11 +50,11 @@ from quorate.storage.commit_queue import no_waiter
 log = logging.getLogger(__name__)
 
 CLEAR_INTERVAL_MS = 2_000.0
-"""Between two tries to clear out what is not kept any more."""
+"""The time between two attempts to hand over strays."""
 
 
 class Sweep:
-    """One node's walk, begun once."""
+    """Runs the periodic passes, and hands over strays after changes of the ring."""
 
     def __init__(self, node: NodeContext, collector: TombstoneCollector) -> None:
         self._ports = node.ports
@@ -78,36 +67,36 @@ class Sweep:
         self._bootstrap = node.bootstrap
         self._collector = collector
         self._batches = {False: Batch(False), True: Batch(True)}
-        """What to propose to the collector, by whether it is dead as a whole."""
+        """The open batches for the collector. The key is True for records that are entirely dead."""
         self._full: list[Batch] = []
         self._clearing = False
         self._only_withheld: set[int] = set()
-        """Partitions in which a node that was given up has nothing more to hand over."""
+        """The partitions in which a node that was removed by force has only withheld records left."""
         self._unfinished: set[int] = set()
-        """Partitions in which the present walk has found something to hand over."""
+        """The partitions in which the current walk has found strays."""
         self._one_kept = self._keeping_one()
         self.passes = 0
         self.pass_ended_ms = 0
-        """Unix milliseconds; 0: there was none yet."""
+        """When the last pass ended, in Unix milliseconds; 0 before the first."""
         self.records = 0
-        """Looked at in the pass that is under way."""
+        """The number of records that the current pass has read."""
         self.records_of_last_pass = 0
         self._size_bytes = 0
         self.on_pass: Callable[[int], None] = lambda size_bytes: None
         """Called after each pass with the size of all keys and records."""
 
     def start(self) -> None:
-        """Sweep for as long as the node runs. A former process may have ended before all was handed over."""
+        """Begin the passes, and hand over any strays that the previous process has left."""
         run(self._for_ever(), lambda _: None)
         self._ports.scheduler.call_later(CLEAR_INTERVAL_MS, self.on_ring)
 
     def stop(self) -> None:
-        """Touch the store no more."""
+        """Stop using the store, which is about to be closed."""
         self._streamer.stop()
         self._collector.stop()
 
     def report(self) -> dict[str, Any]:
-        """For `status`."""
+        """The part of `status` that describes the sweep."""
         return {
             "passes": self.passes,
             "last_pass_unix_ms": self.pass_ended_ms,
@@ -120,7 +109,7 @@ class Sweep:
         }
 
     def interval_ms(self) -> float:
-        """From the beginning of one pass to that of the next."""
+        """The time from the beginning of one pass to that of the next."""
         options = self._ports.options
         gentle_ms = min(options.collect_quiet_ms, 1000 * self.records_of_last_pass / SWEEP_RECORDS_PER_S)
         return options.sweep_interval_ms or max(SWEEP_INTERVAL_MIN_MS, options.grace_ms // 8, gentle_ms)
@@ -135,7 +124,7 @@ class Sweep:
             await pause(self._ports, max(SWEEP_PAUSE_MS, self.interval_ms() - elapsed_ms))
 
     async def sweep_once(self) -> None:
-        """One pass over everything. A failing disk ends it early, and is reported."""
+        """Run one pass over all records. A disk failure is logged, and ends it early."""
         partitions = self._view.ring.partitions
         first = self._ports.rng.below(partitions)
         self.records = self._size_bytes = 0
@@ -233,16 +222,17 @@ class Sweep:
         return self._drops(key)
 
     def _is_over(self, key: bytes, bucket: BucketView, record: Record, horizon_ms: int) -> bool:
-        """May any of it be collected? First goes what the last write has beaten. Raises `StorageError`."""
+        """True if part of a record may be collected. Last-write-wins losers are dropped first, in a write of their
+        own."""
         if bucket.last_write_wins and (last := resolve_last_write_wins(record, True)) is not record:
             self._storage.records.merge(key, encode_record(last), True, bucket.synced, no_waiter, None)
             return False
-        if bucket.serialised:  # A register goes only as a whole.
+        if bucket.serialised:  # A conflicts=none record is removed only as a whole.
             return collected(record, horizon_ms) is None
         return collectable(record, horizon_ms)
 
     def _drops(self, key: bytes) -> bool:
-        """May this node forget what it holds under `key`, by rule D of `node.membership.plans.advance`?"""
+        """True if this node may remove its record of `key`, by rule D of `node.membership.plans.advance`."""
         view = self._view
         if not view.serves or view.ring.transition is not None or key[0] << 8 | key[1] in self._bootstrap.held_back:
             return False
@@ -253,7 +243,7 @@ class Sweep:
             return False
 
     def _placed(self, key: bytes) -> tuple[BucketView, Placement]:
-        """Where a storage key belongs. Raises `IndexError` if that is nowhere."""
+        """The bucket and the replicas of a storage key. Raises `IndexError` if the key is malformed."""
         partition, bucket, _ = split_storage_key(key)
         view = self._view.bucket(bucket)
         return view, view.placements[partition]
@@ -261,12 +251,12 @@ class Sweep:
     # --- buckets that keep only the last write from now on ---
 
     def _keeping_one(self) -> list[bytes]:
-        """The buckets that keep only the last of concurrent writes; `DEFAULTS` for all that say nothing else."""
+        """The last-write-wins buckets. `DEFAULTS` stands for all buckets without a setting of their own."""
         found = self._view.metadata.buckets.all_properties()
         return [bucket for bucket, properties in found.items() if properties.conflicts == "lww"]
 
     async def _drop_siblings(self, buckets: list[bytes]) -> None:
-        """Go through what these buckets hold, without waiting for the next pass."""
+        """Sweep these buckets now, without waiting for the next pass."""
         for partition in range(self._view.ring.partitions):
             for bucket in buckets if not self._read_only_mode.broken else []:
                 start = storage_key(partition, bucket, b"") if bucket != DEFAULTS else partition.to_bytes(2, "big")
@@ -278,7 +268,7 @@ class Sweep:
     # --- what this node keeps no more ---
 
     def on_ring(self) -> None:
-        """This node goes by a newer ring: what it does not keep any more goes, without waiting for the next pass."""
+        """Call this with each new ring. Unless a plan is running, it drops outdated siblings and hands over strays."""
         if self._view.ring.transition is not None:
             return
         before, self._one_kept = self._one_kept, self._keeping_one()
@@ -294,7 +284,7 @@ class Sweep:
         self._clearing = False
 
     async def _clear_out(self) -> None:
-        """Hand over and forget, until nothing is left, or a plan is under way again."""
+        """Hand over strays until none is left, or another plan begins."""
         left = self.kept_no_more()
         if left:
             log.info("handing over records of %d partitions that this node no longer replicates", len(left))
@@ -316,7 +306,7 @@ class Sweep:
             left = self.kept_no_more()
 
     async def _clear_partition(self, partition: int) -> int:
-        """Returns the number of its records. Raises `StorageError`."""
+        """Hand over the strays of a partition, and return how many records were read. Raises `StorageError`."""
         withholds = self._storage.withheld.given_up and not self._view.is_member
         self._unfinished.discard(partition)
         read = await self._walk(partition_range(partition, partition + 1))
@@ -325,21 +315,23 @@ class Sweep:
         return read
 
     def _expects_withheld(self) -> bool:
-        """Withheld hints become records (`handoff`)."""
+        """True while hints may still be turned into withheld records (`node.repair.handoff`)."""
         return self._storage.withheld.given_up and bool(self._storage.hints.by_replica)
 
     def _are_enough(self, count: int, replicas: tuple[int, ...]) -> bool:
-        """May this node forget what so many of its `replicas` have? Usually all have to. A node that has left the
-        cluster does not wait for a minority that is away: a majority makes a write, and repairs the others."""
+        """True if a stray may be removed once `count` of its `replicas` hold it.
+
+        Normally all must. A node that has left the cluster needs only a majority, which later repairs the others.
+        """
         return count == len(replicas) or (not self._view.is_member and count > len(replicas) // 2)
 
     def kept_no_more(self) -> list[int]:
-        """Partitions that hold something that this node does not keep, and does not withhold."""
+        """The partitions that still hold strays to hand over."""
         partitions = range(self._view.ring.partitions)
         return [one for one in partitions if one not in self._only_withheld and self._strays_of(one)]
 
     def _strays_of(self, partition: int) -> list[Placement]:
-        """The placements by which this node is no replica of the partition, and holds something of it all the same."""
+        """The placements of a partition that exclude this node, although it may hold records of them."""
         trees = self._storage.trees
         found = {scheme: self._view.placements_of(scheme)[partition] for scheme in trees.schemes()}
         return [
@@ -349,9 +341,10 @@ class Sweep:
         ]
 
     async def _hand_over(self, entries: list[Entry]) -> None:
-        """Forget records that this node is no replica of, each when all who are hold it, or have taken it in.
+        """Send strays to their replicas, and remove them here.
 
-        All by one ring: by the next one this node may keep them, and may count as filled with them.
+        It stops if the ring changes: this node may be a replica again, and may have counted these records as
+        bootstrapped.
         """
         version = self._view.version
         groups: dict[tuple[int, ...], list[Entry]] = {}
@@ -379,7 +372,7 @@ class Sweep:
                 self._ports.count("strays_handed_over")
 
     async def _give(self, replicas: list[int], key: bytes, digest: int) -> bool:
-        """Send a record to `replicas`: have all taken it in?"""
+        """Send a stray to the `replicas` that lack it. True if none of them needs it any more."""
         await admission(self._ports, self._background, 1)
         bucket, placement = self._placed(key)
         try:
@@ -390,7 +383,7 @@ class Sweep:
             return False
         body, version = stored[2], self._view.version
         if not (self._view.is_member or bucket.serialised) and _has_ballot(body):
-            # This node may have missed the change of `conflicts`. Merged into another copy, a lost proposal would win.
+            # This node may have missed a change of `conflicts`. In a merge, an undecided proposal could then win.
             found = await self._streamer.fetch(replicas, key, version, COLLECT_TIMEOUT_MS, with_body=False)
             if any(reply.status == Status.OK for reply in found.values()):
                 return True

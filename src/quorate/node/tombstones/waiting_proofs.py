@@ -1,10 +1,8 @@
-"""Batches of dead records that all members have confirmed once, and that wait for the second question.
+"""Queues the batches of dead records that all members have confirmed once, until the second round.
 
-Every key that dies waits here for three minutes, so this queue limits the rate of removal. Batches are compressed:
-neighbouring keys have much in common, and a key then takes about 20 bytes instead of 200.
-
-Rejected: one proof for a whole range of keys, by the sum of its dead records. It needs no queue, but each replica would
-read and decode the live records too, and a single key that is written again would void the proof for all.
+Every dead key waits here for three minutes, so the size of this queue limits the rate of removal. Compression brings a
+key from about 200 bytes to 20. A single proof for a whole range would need no queue, but one rewritten key would void
+it.
 """
 
 from __future__ import annotations
@@ -16,11 +14,11 @@ from typing import Final
 import msgspec
 
 Entry = tuple[bytes, int]
-"""(storage key, digest of the record there)"""
+"""A storage key and the digest of its record."""
 
 _PROOF_BYTES: Final = 500
 _PARTITION_BYTES: Final = 50
-"""What Python takes for a proof beside its entries, and for each of its partitions."""
+"""The memory that a proof takes for each of its partitions. `_PROOF_BYTES` is its fixed overhead."""
 _decode: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
@@ -31,17 +29,17 @@ class Batch:
 
     def __init__(self, whole: bool) -> None:
         self.whole = whole
-        """All of them are dead as a whole."""
+        """True if every record in the batch is entirely dead."""
         self.horizon_ms = 0
-        """The latest horizon by which the sweep judged one of them."""
+        """The latest horizon with which the sweep has judged a record of the batch."""
         self.entries: list[Entry] = []
         self.overdue = 0
-        """How many should have been removed by now."""
+        """The number of records that should have been removed by now."""
         self.size_bytes = 0
 
 
 class Terms(msgspec.Struct, frozen=True, gc=False):
-    """What both questions about a batch, and its removal, have in common."""
+    """The fields that both rounds of a proof and the final `Collect` share."""
 
     ring_version: int
     horizon_ms: int
@@ -50,7 +48,7 @@ class Terms(msgspec.Struct, frozen=True, gc=False):
 
 
 class Proof:
-    """A batch that all members have confirmed once. They are asked again at `due_ms` (monotonic)."""
+    """A batch that all members have confirmed once. They are asked again at `due_ms` on the monotonic clock."""
 
     __slots__ = ("_packed", "count", "due_ms", "highest", "lowest", "overdue", "partitions", "terms")
 
@@ -72,7 +70,7 @@ class Proof:
 
 
 class WaitingProofs:
-    """First in, first out. The caller bounds it by `size_bytes` and its length."""
+    """A first-in, first-out queue of proofs. The caller limits its length and its `size_bytes`."""
 
     def __init__(self) -> None:
         self._proofs: deque[Proof] = deque()
@@ -94,7 +92,7 @@ class WaitingProofs:
         return bool(self._proofs) and self._proofs[0].due_ms <= now_ms
 
     def take(self) -> Proof:
-        """Remove and return the oldest."""
+        """Remove and return the oldest proof."""
         proof = self._proofs.popleft()
         for partition in proof.partitions:
             del self._by_partition[partition][0]
@@ -102,7 +100,7 @@ class WaitingProofs:
         return proof
 
     def digests_between(self, lowest: bytes, highest: bytes, ring_version: int) -> set[int]:
-        """The digests of all records from the storage key `lowest` to `highest` that wait, and of some near them."""
+        """The digests of all queued records with storage keys from `lowest` to `highest`, and possibly of others."""
         found = {
             proof: None
             for partition in range(int.from_bytes(lowest[:2], "big"), int.from_bytes(highest[:2], "big") + 1)

@@ -31,7 +31,7 @@ class Witnesses:
         return self._complete and self._stored >= self.needed
 
     def may_suffice(self, node: NodeContext) -> bool:
-        """True if they would suffice once every replica that can be reached has stored the write."""
+        """True if the write would have enough witnesses once every reachable replica has stored it."""
         usable = 0
         for member in self._missing:
             usable += int(node.peers.usable(member))
@@ -41,7 +41,8 @@ class Witnesses:
 def witnesses_of(
     node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
-    """The count for `request`, which `needs_replica`; None if its own quorum already ensures that."""
+    """A `Witnesses` for a request that `needs_replica`, or None if its write quorum already includes enough
+    replicas."""
     if request.strict or bucket.is_strict(placement):
         return None
     if is_removal(request):
@@ -49,7 +50,7 @@ def witnesses_of(
         if witnesses.may_suffice(node) or not _holds_value(node, key):
             return witnesses
         return Witnesses(node, placement, key, 1)
-    # One replica is enough for a value that expires: what it misses stays as a sibling, and nothing deleted returns.
+    # One replica is enough for a value with a TTL: whatever that replica has missed survives as a sibling.
     if placement.coordinates and not node.bootstrap.holds_back(key[0] << 8 | key[1], bucket.scheme):
         return None
     return Witnesses(node, placement, key, 1)
