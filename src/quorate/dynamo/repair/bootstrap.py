@@ -159,7 +159,7 @@ class Bootstrap:
 
     def holds_back(self, partition: int, n: int) -> bool:
         """True if a partition is bootstrapping, and buckets of scheme `n` have another replica to read from."""
-        return partition in self.partitions and (n > 1 or bool(self._view.region_of))
+        return partition in self.partitions and (n > 1 or self._view.has_regions)
 
     def on_state(self, peer: int, is_empty: bool, keeps_hints_for: list[int]) -> None:
         """Handle a peer's report on its store, which comes when it connects and when `introduce` asks for it."""
