@@ -1,6 +1,5 @@
 """TODO.
 
-Pure modules: `changes`, `conditional_writes`, `counter_resets`, `edits`, `elements`, `events`, `hyperloglog`,
-`marked_sums`, `merge`, `messages`, `missed_writes`, `removals`, `rescoring`, `seen`, `sketches`, `sorted_sets`, `sums`,
-`writes`.
+Pure modules: `changes`, `edits`, `elements`, `events`, `merge`, `messages`, `missed_writes`, `removals`, `rescoring`,
+`seen`, `shard_resets`, `sketches`, `sorted_sets`, `sums`, `writes`.
 """

@@ -1,4 +1,4 @@
 """TODO.
 
-Pure modules: `lease_table`, `messages`, `taken_spans`, `takes`.
+Pure modules: `conditional_writes`, `lease_table`, `messages`, `taken_versions`, `takes`.
 """

@@ -9,5 +9,5 @@ Invariants:
 - Work that grows with the collection runs in steps, between which the node serves other requests.
 
 Pure modules: `adoption`, `conflicts`, `incremental_write`, `layout`, `long_edits`, `long_writes`, `members`, `merge`,
-`messages`, `missing`, `page_log`, `page_set`, `partial_records`, `puts`, `mark_trees`, `selections`, `tree`.
+`messages`, `missing`, `page_log`, `page_set`, `partial_records`, `puts`, `reset_trees`, `selections`, `tree`.
 """
