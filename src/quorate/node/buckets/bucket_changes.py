@@ -1,20 +1,16 @@
-"""Changing buckets' properties: a decision of the members, like every change of the cluster's metadata.
+"""Changes the properties of buckets, by a decision of the members.
 
-Most properties hold with the next version of the ring. n, r and w of a bucket go through the stages of a plan
-(`node.membership.plans.succession`), which takes some round trips where there is nothing to compare, and as long as it
-takes where there is. So the reply comes when the change is in force everywhere in reach; or after `PATIENCE_MS`, saying
-what the properties are to become.
+Most properties apply from the next ring version. A change of n, r or w needs a plan, which may have to copy data. The
+reply comes when all reachable members apply the change, or after `PATIENCE_MS` with the properties to come.
 
-A change of `conflicts` needs every member, and takes a plan (`node.buckets.conversion_rules`). Beside another plan, an
-empty bucket enters or leaves `conflicts=none` in two ring versions. Between `siblings` and `lww` one version is enough,
-because both merge a late first write. A change to `conflicts=none` is reported as done only when every member has
-confirmed it.
+A change of `conflicts` needs every member, and normally a plan (`node.buckets.conversion_rules`). While another plan
+runs, an empty bucket can still change: in two ring versions if it enters or leaves `conflicts=none`, and otherwise in
+one. A change to `conflicts=none` succeeds only when every member has confirmed it.
 
-An empty bucket for DynamoDB's tables gets `conflicts=none` from a majority. A member that is away cannot hold a write
-of that API, which writes only to `conflicts=none` buckets, and it uses no table until it has the new ring.
+An empty bucket for a DynamoDB table needs only a majority. An absent member cannot hold writes to it, because that API
+writes only to `conflicts=none` buckets.
 
-Two changes at once, or one while a plan is under way, happen one after the other if there is time; else the second is
-refused by the name of that plan.
+Concurrent changes run one after the other if there is time. Otherwise the second is refused.
 """
 
 from __future__ import annotations
@@ -57,15 +53,15 @@ from quorate.node.transactions.partial_transactions import moves_any
 from quorate.node.transactions.trace_survey import TraceSurvey
 
 PATIENCE_MS: Final = 1_000.0
-"""For the plan that changes the properties, and before that for another one to come to its end …"""
+"""How long a change waits for an earlier plan and for its own, before it replies."""
 ROUND_TRIPS: Final = 8
-"""… and so many times the way to the farthest member and back, which its stages and their votes take."""
+"""The number of round trips to the farthest member that are added to `PATIENCE_MS`, for a plan's votes."""
 CONVERSION_PATIENCE_MS: Final = 2_500.0
-"""Added for a change of `conflicts`, which programs use immediately. Clients wait 5 s for the reply."""
+"""Added to `PATIENCE_MS` for a change of `conflicts`, which programs rely on at once. Clients wait 5 s for a reply."""
 CONFIRMATION_MS_MIN: Final = 500.0
-"""How long members have to confirm `conflicts=none`, even if the plan has taken all of that time."""
+"""The least time that members get to confirm `conflicts=none`, even if the plan has used up the deadline."""
 ABANDONED_MS: Final = 10_000
-"""After one or two times this, any member ends a switch whose node has not."""
+"""After one to two times this, any member ends a switch of `conflicts` that its initiator has left unfinished."""
 ASK_INTERVAL_MS: Final = 20.0
 ASK_TIMEOUT_MS: Final = 200.0
 ASKED_MAX: Final = 10
@@ -73,7 +69,7 @@ CHANGES_SHOWN_MAX: Final = 64
 
 
 class BucketChanges:
-    """The bucket table of this cluster, changed from this node."""
+    """Handles the requests to this node that change a bucket's properties."""
 
     def __init__(
         self,
@@ -97,7 +93,7 @@ class BucketChanges:
         self._watches_switches = False
 
     def on_ring(self) -> None:
-        """Make sure that no bucket stays `switching`."""
+        """Call this with each new ring. It sets a timer that ends any abandoned switch of `conflicts`."""
         switching = self._view.metadata.switching
         if switching and not self._watches_switches:
             self._watches_switches = True
@@ -112,7 +108,7 @@ class BucketChanges:
         self.on_ring()
 
     def set(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
-        """See `node.store.Store.set_bucket`."""
+        """Change properties of a bucket, as described for `node.store.Store.set_bucket`."""
         if not self._view.serves:
             reply(Failure("unavailable", self._rings.why_not_serving))
             return
@@ -126,7 +122,7 @@ class BucketChanges:
         try:
             if bucket != DEFAULTS:
                 check_bucket_name(bucket)
-            # What makes no sense now is refused at once, with or without a majority in reach.
+            # Refuse an invalid change first, even if no majority is reachable.
             before, table = self._view.metadata.buckets, _table(self._view.metadata, bucket, changes)
         except CallerError as error:
             return Failure("caller", str(error))
@@ -145,14 +141,14 @@ class BucketChanges:
                 return failure
         plan = self._view.ring.transition
         if found is not None and plan is not None and plan.reads_before and "becomes" not in self.document(bucket):
-            plan = None  # The plan under way is about something else.
+            plan = None  # The running plan belongs to another change.
         while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
             if not await self._newer(self._view.version, ends_ms):
                 break
         return await self._result(bucket, changes, table.properties(bucket), found is not None, ends_ms)
 
     async def _withheld(self, before: BucketTable, after: BucketTable) -> Failure | None:
-        """A failure if the change would serve keys that members withhold after lost disks."""
+        """A failure if the change would expose keys that members withhold because disks were lost."""
         lost = await Wait(self._traces.lost_disks) if moves_any(before, after, UNUSED, None, 0) else None
         if lost is None or not lost.emptied:
             return None
@@ -173,14 +169,15 @@ class BucketChanges:
         return refusal
 
     def _may_switch(self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float) -> bool:
-        """True if `conflicts` can change in two ring versions, where no plan can begin."""
+        """True if `conflicts` can change in two ring versions instead of a plan, because the bucket is empty."""
         if found is None or not found.empty:
             return False
         in_time = self._ports.clock.monotonic_ms() < ends_ms
         return in_time and self._conflict(partial(_without_plan, bucket, changes)) is None
 
     async def _switch(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
-        """Change `conflicts` if the bucket is still empty once all its writes need a majority. Else: `refusal`."""
+        """Make the bucket's writes need a majority, then change `conflicts` if it is still empty, or return
+        `refusal`."""
         failure = await self._decisions.decided(partial(switch_begun, bucket=bucket))
         since = self._view.metadata.switching.get(bucket)
         if failure is not None or since is None:
@@ -196,7 +193,7 @@ class BucketChanges:
     async def _result(
         self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
     ) -> Admin | Failure:
-        """The reply for a change that is decided, once the other members know it."""
+        """Wait until the other members know of a decided change, and build the reply."""
         if not converts or not self._view.bucket(bucket).serialised:
             await known_everywhere(self._ports, self._view, self._peers, self._view.version)
         elif lagging := await self._lagging(bucket, ends_ms):
@@ -208,9 +205,9 @@ class BucketChanges:
         return Admin(self.document(bucket))
 
     async def _lagging(self, bucket: bytes, ends_ms: float) -> list[str]:
-        """Wait until every member uses this node's ring, and name those that do not in time.
+        """Wait until every member uses this node's ring, and return the names of those that do not in time.
 
-        A member that has not heard of `conflicts=none` would run a MULTI without isolation.
+        A member that does not know of `conflicts=none` would run a MULTI without isolation.
         """
         version, clock, members = self._view.version, self._ports.clock, list(self._view.other_numbers)
         if is_for_tables(bucket):
@@ -224,7 +221,7 @@ class BucketChanges:
             await pause(self._ports, ASK_INTERVAL_MS)
 
     def _converting_to(self, bucket: bytes, changes: Mapping[str, str]) -> BucketTable | None:
-        """The table after `changes`, if they are valid and change `conflicts`."""
+        """The bucket table after `changes`, or None unless they are valid and change `conflicts`."""
         present = self._view.metadata
         try:
             table = _table(present, bucket, changes)
@@ -233,7 +230,7 @@ class BucketChanges:
         return table if _converts(present, table, bucket) else None
 
     async def _survey(self, bucket: bytes, changes: Mapping[str, str]) -> Survey | None:
-        """What the members hold of the bucket, if `changes` depend on that."""
+        """Ask the members whether the bucket is empty. None if `changes` leave `conflicts` as it is."""
         if self._converting_to(bucket, changes) is None:
             return None
         ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
@@ -246,21 +243,21 @@ class BucketChanges:
             await pause(self._ports, ASK_TIMEOUT_MS if self._view.version == version else ASK_INTERVAL_MS)
 
     def _needed(self, bucket: bytes, found: Survey) -> list[int]:
-        """The members that did not answer, unless `conflicts` can change without them."""
+        """The members that did not answer the survey, and without which `conflicts` cannot change."""
         is_new_table = _is_new_table(self._view.metadata, bucket)
         return [] if is_new_table and found.empty else found.absent
 
     def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
-        """Why `conflicts` cannot change now, with the way out."""
+        """The failure to report if absent members prevent a change of `conflicts`."""
         if self._converting_to(bucket, changes) is None or not self._needed(bucket, found):
             return None
-        # Even if the bucket looks empty: one member can hold a write with w=1, or a lost proposal.
+        # Even a bucket that looks empty may have a w=1 write, or an undecided proposal, on the absent member.
         names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
         text = f"nothing was changed. Changing conflicts needs every member, and {', '.join(names)} did not answer"
         return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {way_out}", names)
 
     def _conflict(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Failure | None:
-        """What speaks against `change` as far as this node knows."""
+        """The failure that `change` would cause on this node's metadata, if any."""
         try:
             change(self._view.metadata)
         except CallerError as error:
@@ -268,13 +265,13 @@ class BucketChanges:
         return None
 
     def document(self, bucket: bytes) -> dict[str, Any]:
-        """The properties of a bucket, and what they become."""
+        """The reply that shows a bucket's properties, and those that a running plan will give it."""
         view = self._view
         after = view.metadata.buckets.properties(bucket)
         return {"bucket": bucket.decode(errors="replace"), **view.bucket(bucket).properties.becoming(after)}
 
     def _newer(self, version: int, ends_ms: float) -> Wait[bool]:
-        """Wait until this node goes by a ring above `version`; false if it does not by `ends_ms`."""
+        """Wait until this node has a ring newer than `version`. False if that has not happened by `ends_ms`."""
 
         def start(resume: Callable[[bool], None]) -> None:
             waits = True
@@ -292,8 +289,7 @@ class BucketChanges:
 
 
 async def known_everywhere(ports: Ports, view: NodeView, peers: Peers, version: int) -> None:
-    """Wait until all members in reach go by ring `version`, so that a client finds its change at any of them; or for a
-    moment, since it is decided in any case."""
+    """Wait briefly until all reachable members use ring `version`, so that a client finds its change on any of them."""
     for _ in range(ASKED_MAX):
         found = await answers(peers, view.other_numbers, StandingAsk, ASK_TIMEOUT_MS)
         if all(answer.confirmed[1] >= version for answer in found.values()):
@@ -302,8 +298,8 @@ async def known_everywhere(ports: Ports, view: NodeView, peers: Peers, version: 
 
 
 def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
-    """The buckets that the plan under way changes, as documents: the defaults (null) first, then the buckets that do
-    not just follow them."""
+    """Describe the buckets that the running plan changes: first the defaults, then each bucket that differs from
+    them."""
     quorums, former = metadata.quorums(), metadata.former
     followed, regions = quorums[DEFAULTS], regions_of(metadata.ring)
     converted = None if former is None else former.converts
@@ -326,7 +322,7 @@ def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
 
 
 def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:
-    """One side of a change, with the regions that keep the bucket if these are not the same on the `other`."""
+    """Describe one side of a change. Its regions are included if those of the `other` side differ."""
     found: dict[str, Any] = {"n": quorum.n, "r": quorum.r, "w": quorum.w}
     if quorum.regions != other.regions:
         found["regions"] = ",".join(name for place, name in enumerate(regions) if quorum.regions >> place & 1)
@@ -336,14 +332,14 @@ def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, 
 def _following(
     bucket: bytes, changes: Mapping[str, str], found: Survey | None, present: ClusterMetadata
 ) -> ClusterMetadata:
-    """The next version after `changes`, which may begin a plan. Raises `CallerError`."""
+    """The metadata after `changes`, which may begin a plan. Raises `CallerError`."""
     table = _table(present, bucket, changes)
     check_beside_conversion(present, table)
     if not _converts(present, table, bucket):
         return with_buckets(present, table)
     if found is None:
         raise CallerError("conflicts was changed at the same time; repeat the command")
-    # A plan is better for an empty bucket too: its first write may have arrived since the survey.
+    # Prefer a plan even for an empty bucket: its first write may have arrived since the survey.
     if found.empty and (found.absent or not _may_plan(present)):
         merges = not (present.buckets.properties(bucket).serialised or table.properties(bucket).serialised)
         if merges or _is_new_table(present, bucket):
@@ -352,14 +348,14 @@ def _following(
 
 
 def _without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMetadata) -> ClusterMetadata:
-    """The next version after `changes`, if the bucket is empty. Raises `CallerError`."""
+    """The metadata after `changes` to an empty bucket, which needs no plan. Raises `CallerError`."""
     table = _table(present, bucket, changes)
     check_beside_conversion(present, table)
     return with_buckets(present, table)
 
 
 def _switched(bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata) -> ClusterMetadata:
-    """The same, for a bucket that has been `switching` since that version."""
+    """The metadata that applies `changes` and ends the switch which ring version `since` began."""
     return switch_ended(present, bucket, since, _without_plan(bucket, changes, present).buckets)
 
 
@@ -376,7 +372,7 @@ def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bo
 
 
 def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
-    """What buckets declare after `changes`. Raises `CallerError`."""
+    """The bucket table after `changes`. Raises `CallerError` if they are invalid for this cluster."""
     table = with_changes(present, bucket, changes)
     before, after = present.buckets.properties(bucket), table.properties(bucket)
     members = nodes_of_largest(present.ring.members)
@@ -384,7 +380,7 @@ def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) 
     unknown = [region for region in after.region_names if region not in known]
     if unknown and after != before:
         raise CallerError(f"no region is called '{unknown[0]}'; there are: {', '.join(filter(None, known)) or 'none'}")
-    # After a force fewer members than n may be left: r and w must be free to be lowered nevertheless.
+    # Check only a new n. After `quorate force` fewer than n members may be left, and r and w must stay changeable.
     if after.n > members and after.n != before.n:
         advice = f"add nodes, or choose n={members}"
         raise CallerError(f"n={after.n} needs {after.n} nodes, and the cluster has {members}: {advice}")

@@ -11,8 +11,7 @@ Records are stored under the name and the id (`base.keyspace.stored_bucket`). Ev
 Buckets without an entry share one, so deleting or replacing all buckets costs the same for any number of them. The
 entry of a bucket that stays empty is removed in the end (`node.buckets.vacant_buckets`).
 
-Rejected: a range delete (buckets share hash trees, and a node that was away would bring the records back); a time
-before which writes are void (it depends on clocks, and cannot keep two sets of keys).
+A range delete would not do: buckets share hash trees, and a node that was away would bring the records back.
 """
 
 from __future__ import annotations
@@ -29,38 +28,40 @@ from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, sto
 from quorate.base.ranges import Bucket, Count
 
 ENTRIES_MAX: Final = 20_000
-"""Buckets that were deleted or loaded on their own, and have not been freed."""
+"""The most buckets that can have an entry of their own, because they were deleted or loaded individually."""
 FREED_TOGETHER_MAX: Final = 128
 NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has begun"
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
-    """The bucket epochs of one bucket."""
+    """The ids of one bucket's live, previous and staged epochs."""
 
     live: Count = 0
     previous: Count | None = None
     staged: Count | None = None
     changed: Count = 0
-    """The ring version of the last change."""
+    """The ring version in which this entry last changed."""
 
     def kept(self) -> list[int]:
         return [number for number in (self.live, self.previous, self.staged) if number is not None]
 
 
 class BucketEpochs(msgspec.Struct, frozen=True):
-    """In the changes, `version` is that of the ring which they lead to, and `ALL_BUCKETS` names every bucket. They
-    raise `CallerError`."""
+    """The epochs of all buckets. The table is immutable: its methods return a changed copy, or raise `CallerError`.
+
+    Their `version` is that of the ring which will hold the result. The name `ALL_BUCKETS` stands for every bucket.
+    """
 
     shared: Entry = Entry()
     buckets: Annotated[dict[Bucket, Entry], Meta(max_length=ENTRIES_MAX)] = {}
     changed: Count = 0
-    """The ring version of the last change."""
+    """The ring version in which any entry last changed."""
     swapped: Count = 0
     """The ring version of the last swap or rollback."""
     closed: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)] | UnsetType = UNSET
     """Buckets whose entries are about to be freed. Writes to them wait."""
     closed_at: Count | UnsetType = UNSET
-    """The ring version that closed them."""
+    """The ring version that closed the buckets in `closed`."""
     freed: Count | UnsetType = UNSET
     """The `closed_at` of the last entries that were freed. Every member had adopted that ring."""
 
@@ -79,12 +80,15 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self.entry(bucket_name(stored)).live == bucket_epoch_of(stored)
 
     def is_retired(self, stored: bytes) -> bool:
-        """True if it is neither live nor staged."""
+        """True if a stored bucket is neither live nor staged."""
         entry = self.entry(bucket_name(stored))
         return bucket_epoch_of(stored) not in (entry.live, entry.staged)
 
     def is_dropped(self, stored: bytes) -> bool:
-        """An id above the entry's last change is not: it comes from a forked ring, which is about to be merged."""
+        """True if no request or rollback can reach a stored bucket any more.
+
+        An id above the entry's last change is not dropped: it comes from a forked ring that is about to be merged.
+        """
         entry, number = self.entry(bucket_name(stored)), bucket_epoch_of(stored)
         return number <= max(entry.changed, self.freed or 0) and number not in (
             entry.live,
@@ -101,14 +105,14 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return any(entry.previous is not None or entry.staged is not None for entry in entries)
 
     def deleted(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
-        """These buckets begin anew, and all their bucket epochs are dropped. `spared` ones stay as they are."""
+        """Give these buckets an empty live epoch, and drop all their others. `spared` buckets stay as they are."""
         empty = Entry(version, changed=version)
         if ALL_BUCKETS in names:
             return self._with(empty, {name: self.entry(name) for name in spared}, version)
         return self._with(self.shared, {**self.buckets, **dict.fromkeys(names, empty)}, version)
 
     def flushed(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
-        """As `deleted`, but for clients: a load that is under way and the keys for a rollback stay."""
+        """Like `deleted`, but for a client's flush: the staged and the previous epoch stay."""
 
         def emptied(entry: Entry) -> Entry:
             return replace(entry, live=version, changed=version)
@@ -119,14 +123,14 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self._with(emptied(self.shared), entries | {name: self.entry(name) for name in spared}, version)
 
     def with_staged(self, name: bytes, version: int) -> BucketEpochs:
-        """An empty bucket epoch is staged, with the id `version`. It replaces one that was staged before."""
+        """Stage an empty epoch with the id `version`, in place of any that was staged before."""
         return self._each(name, version, lambda entry: replace(entry, staged=version))
 
     def without_staged(self, name: bytes, staged: int, version: int) -> BucketEpochs:
         return self._each(name, version, lambda entry: replace(entry, staged=None) if entry.staged == staged else entry)
 
     def swapped_in(self, name: bytes, staged: int, version: int) -> BucketEpochs:
-        """The staged bucket epoch becomes live, and the live one becomes the previous."""
+        """Make the staged epoch live. The live one becomes the previous."""
 
         def swap(entry: Entry) -> Entry:
             if entry.staged != staged:
@@ -136,8 +140,10 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return replace(self._each(name, version, swap), swapped=version)
 
     def rolled_back(self, name: bytes, version: int) -> BucketEpochs:
-        """The live and the previous bucket epoch change places. Of all buckets, those do that were swapped in
-        together, and have not been deleted or replaced since."""
+        """Exchange the live and the previous epoch.
+
+        `ALL_BUCKETS` covers the buckets that were swapped in together, and have not been deleted or replaced since.
+        """
         named = self.entry(name)
         if named.previous is None:
             raise CallerError("there is nothing to roll back to: only a load or `restore --replace` keeps the old keys")
@@ -148,7 +154,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
             if entry.previous is None or max(entry.live, entry.previous) != swapped_in:
                 return entry
             if (entry.live == swapped_in) != (named.live == swapped_in):
-                return entry  # It has been rolled back on its own.
+                return entry  # This bucket has already been rolled back individually.
             return replace(entry, live=entry.previous, previous=entry.live)
 
         return replace(self._each(name, version, swap), swapped=version)
@@ -157,7 +163,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self._each(name, version, lambda entry: replace(entry, previous=None))
 
     def merged(self, other: BucketEpochs, version: int) -> BucketEpochs:
-        """Join the tables of a forked ring: of each bucket, the later change stays."""
+        """Merge the tables of two forks of the ring. For each bucket, the later change wins."""
 
         def later(name: bytes) -> Entry:
             return max(self.entry(name), other.entry(name), key=lambda entry: entry.changed)
@@ -171,7 +177,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return replace(self, closed=names, closed_at=version)
 
     def without(self, names: Collection[bytes]) -> BucketEpochs:
-        """These closed buckets lose their entries, and all buckets are open."""
+        """Remove the entries of the closed buckets in `names`, and reopen all buckets."""
         return replace(
             self,
             buckets={name: entry for name, entry in self.buckets.items() if name not in names},
@@ -200,4 +206,4 @@ class BucketEpochs(msgspec.Struct, frozen=True):
 
 
 UNUSED: Final = BucketEpochs()
-"""Of a cluster in which no bucket was ever deleted or replaced."""
+"""The table of a cluster in which no bucket was ever deleted or replaced."""

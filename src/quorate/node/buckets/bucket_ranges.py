@@ -26,8 +26,10 @@ def first_bucket(engine: Engine, start: bytes, end: bytes) -> bytes:
 def live_records(
     engine: Engine, table: BucketEpochs, start: bytes, end: bytes, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """As `Engine.scan`, but with only the first record of each bucket epoch that is not live. The caller counts
-    that one against its limits, and ignores it."""
+    """Like `Engine.scan`, but skips each bucket epoch that is not live after its first record.
+
+    The caller counts that record against its limits, and otherwise ignores it.
+    """
     while start < end:
         for key, stored in engine.scan(Space.DATA, start, end, reverse):
             yield key, stored

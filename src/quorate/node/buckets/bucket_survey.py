@@ -44,7 +44,7 @@ async def survey(
     table = view.bucket_epochs
     changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
     if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
-        return Survey(absent, False)  # Other bucket epochs have records that count.
+        return Survey(absent, False)  # The bucket's other epochs have records too.
     # Hints before records: a hint that is delivered in between is then seen at least once.
     awaiting = peers.names(list(hints.by_replica))
     for reply in reports.values():

@@ -1,8 +1,8 @@
-"""One member's part in changing `conflicts`: send all it holds of the bucket to all replicas
-(`node.buckets.conversion_rules`).
+"""Does one member's part of a change of `conflicts` (`node.buckets.conversion_rules`).
 
-The walk takes the hints first, then the records. A record that all replicas hold alike costs only its digest. Each step
-is repeated until it succeeds or the plan ends, and a restart begins the walk again.
+A *walk* sends the member's hints of the bucket, and then its records, to all their replicas. A record that is equal on
+all replicas costs only its digest. Each step is repeated until it succeeds or the plan ends, and a restart begins the
+walk again.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class _PlanEnded(Exception):
 
 
 class Conversion:
-    """The walk of one node."""
+    """Runs this node's walk for each conversion that the ring begins."""
 
     def __init__(
         self,
@@ -84,14 +84,14 @@ class Conversion:
         self._bootstrap = bootstrap
         self._plan_bootstrap = plan_bootstrap
         self._rank: RingRank | None = None
-        """Of the ring that began the conversion under way."""
+        """Identifies the ring that began the running conversion. A walk with another rank ends."""
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
-        """Set by the node (`node.transactions.recovery`)."""
+        """Finishes the transactions that hold a key. The node sets this to `Recovery.finish`."""
         self.late_attempts: LateAttempts
-        """Set by the node too."""
+        """Resolves the late attempts of retried writes. The node sets this."""
 
     def on_ring(self) -> None:
-        """Begin the walk if the ring asks for one."""
+        """Call this with each new ring. It begins a walk if the ring has a conversion that this node has not done."""
         bucket, transition = self._view.converting, self._view.ring.transition
         if bucket is None or transition is None:
             self._rank = None
@@ -102,7 +102,7 @@ class Conversion:
             run(self._walk(bucket, rank), lambda _: None)
 
     def stop(self) -> None:
-        """Touch the store no more."""
+        """End the walk, because the store is about to be closed."""
         self._rank = None
 
     async def _walk(self, bucket: bytes, rank: RingRank) -> None:
@@ -115,7 +115,7 @@ class Conversion:
         self._plan_bootstrap.on_converted(rank)
 
     async def _spread_store(self, bucket: bytes, rank: RingRank) -> bool:
-        """False if the disk failed on the way. Raises `_PlanEnded`."""
+        """Send all hints and records of the bucket to their replicas. False if the disk fails. Raises `_PlanEnded`."""
 
         async def pace(chunk: Chunk) -> None:
             await admission(self._ports, self._background, chunk.count // SCAN_RECORDS_PER_OPERATION)
@@ -145,7 +145,8 @@ class Conversion:
         return is_storage_key(key, view.ring.partitions) and view.bucket_of(key).converting and not view.discards(key)
 
     async def _spread_hints(self, rank: RingRank, pace: Pace) -> None:
-        """Handoff leaves these hints alone: it could deliver one to a replica whose walk has passed the key."""
+        """Send the bucket's hints to all replicas. A normal handoff might reach a replica whose walk has passed the
+        key."""
         hints = self._storage.hints
         while any(map(self._is_converted, hints.in_memory)):
             await self._wait_to_continue(rank, RETRY_MS)
@@ -190,7 +191,8 @@ class Conversion:
         return self._streamer.ask_holders([member], entries, self._view.version, TIMEOUT_MS)
 
     def _settled(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
-        """The record that `body` has to become. None: it is a register, which stays as it is and keeps its ballot."""
+        """The record that `body` must become. None for a conflicts=none record, which stays as it is with its
+        ballot."""
         bucket, record = self._view.bucket_of(key), decode_record(body)
         if bucket.serialised and len(record.siblings) < 2:
             return None
@@ -204,7 +206,7 @@ class Conversion:
         return encode_record(record) == body and not revives_elements(record, now_ms) and not attempts_in_doubt(record)
 
     async def _write_settled(self, key: bytes, body: bytes, version: int, rank: RingRank) -> bool:
-        """True if all replicas have merged what `body` has to become."""
+        """Write the settled form of `body` to all replicas. True if all have merged it."""
         now_ms, pages = self._ports.clock.wall_ms(), self._storage.pages
         record = self._settled(key, body, now_ms)
         if record is None:
@@ -213,7 +215,7 @@ class Conversion:
         if trimmed is None or self._rank != rank:
             return False
         body = encode_record(trimmed)
-        if trimmed is not record and not await pages.fetched(0, key, body):  # A long merge runs in steps.
+        if trimmed is not record and not await pages.fetched(0, key, body):  # This prepares a long merge in steps.
             return False
         return self._rank == rank and await self._write(key, body, version)
 
@@ -243,7 +245,7 @@ class Conversion:
             return False
         if self._is_settled(key, merged):
             return True
-        # A sibling that looks expired here may have a longer lifetime on another replica.
+        # A sibling that looks expired here may have a longer TTL on another replica.
         whole = await self._with_other_copies(key, merged, version)
         if whole is None or self._rank != rank:
             return False
@@ -256,7 +258,7 @@ class Conversion:
         )
 
     def _refreshed(self, copy: Copy) -> Copy:
-        """The present form of a paged record: the pages of an earlier one may be gone. A hint keeps its pages."""
+        """Read a paged record again, since the pages of its earlier form may be gone. A hint keeps its pages."""
         if copy.hint is not None or not may_be_paged(copy.body):
             return copy
         try:
@@ -281,7 +283,7 @@ class Conversion:
             return None
 
     async def _without_transactions(self, copy: Copy, version: int) -> bytes | None:
-        """The register after its intent and marks are finished. The plan admits no new ones. None: try again."""
+        """The record after its open transactions are finished, or None to try again. The plan admits no new ones."""
         body: bytes | None = copy.body
         if pending_in(copy.body) is not None:
             body = await self._read(copy.key, version)
@@ -291,7 +293,7 @@ class Conversion:
         return None if body is None or pending_in(body) is not None else body
 
     async def _write(self, key: bytes, body: bytes, version: int) -> bool:
-        """True if all replicas have merged `body`."""
+        """Merge `body` into every replica of `key`. True if all have stored it."""
         bucket = self._view.bucket_of(key)
         all_replicas = bucket.placement_of(key).all_replicas
         others = [member for member in all_replicas if member != self._ports.number]

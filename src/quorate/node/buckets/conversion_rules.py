@@ -1,41 +1,33 @@
-"""Conversion: changing `conflicts` of a bucket that holds data.
+"""The rules of a *conversion*, which changes `conflicts` of a bucket that holds data.
 
-The rule: each key keeps the value that a plain read returned before the change. Of several live siblings that is the
-latest. A tombstone or an expired value beside it does not win, however late it is.
+Each key keeps the value that a plain read returned before: the latest live sibling. A tombstone or an expired value
+does not win over it, however late it is. Each mode resolves differing copies in its own way, so a plan makes all copies
+equal before the mode changes:
 
-Each mode reads differing copies in its own way, so copies must not differ when the mode changes. A plan ensures that:
+1. READ_OLD. The bucket keeps its mode, but writes need a majority without fallbacks, or all replicas in a
+   `conflicts=none` bucket. Each member sends its records and hints to all their replicas (`node.buckets.conversion`).
+2. READ_NEW, once every member has finished. The bucket has its new mode.
 
-1. READ_OLD. The bucket keeps its mode, and its writes need more replicas: a majority without fallbacks, or all of them
-   in a `conflicts=none` bucket. Each member sends its records and hints of the bucket to all their replicas
-   (`node.buckets.conversion`), and then reports that it is filled.
-2. READ_NEW, once every member has reported. The bucket has its new mode.
+This is enough because a node refuses writes from an older ring. Its walk therefore sees every copy from before the
+plan, and all replicas end up with their merge. With `conflicts=none` that is the highest ballot, which includes every
+decided write. A write during the plan is on a majority, where the first proposer finds it, or has replaced all
+undecided proposals on all replicas. Records lose their ballots before a bucket returns to `conflicts=none`.
 
-Why that is enough. A node refuses writes of an older ring, so its walk sees every copy from before the plan, and all
-replicas end up with their merge. For registers that is the highest ballot, which includes every decided write. A write
-that is acknowledged during the plan is on a majority, where the first proposer finds it. If it is a register's, it has
-replaced every lost proposal on every replica. Records lose their ballots before a bucket returns to `conflicts=none`.
+Four cases need more care:
 
-A delete with a context that runs during the plan can miss a value that the walk has passed. A later tombstone would win
-over that value in the new mode. So the tombstone is backdated to just after what its context covers, and its
-`expiry_ms` holds the time of the delete, from which `grace` counts.
+- A delete with a context can miss a value that the walk has passed, and its tombstone would win in the new mode. So it
+  is backdated to just after what its context covers. Its `expiry_ms` holds the real time, from which `grace` counts.
+- A retried put can have several attempts. All stay, with the TTL that readers see, because the second round of one may
+  remove the others. If a late attempt would beat the latest value, that value gets a later time. A second round during
+  the plan is therefore always a new event.
+- Elements can have expired through the TTL of a concurrent string, and would return if that string lost. So it beats a
+  tombstone. If it loses to another string, the walk or the restore removes those elements.
+- A concurrent string can also extend the TTL of elements. Their `Expiry` entries and the latest string then get the
+  key's TTL without a new event, since the longer form of an entry wins a merge. An entry that must become shorter gets
+  a time one tick later.
 
-A retried put can have several attempts. All stay, with the lifetime that readers see, because the second round of one
-may remove the others. If a late attempt would beat the latest value, that value gets a later time. A second round
-during the plan is therefore always a new event, which no replica can have dropped for that time.
-
-Elements can have expired with a concurrent string, whose lifetime would go if it lost to a later sibling. So such a
-string beats a tombstone. If it loses to another string, the walk or the restore removes those elements.
-
-Elements can also outlive their own lifetime because of a concurrent string. Their claims and the latest string then get
-the key's lifetime, without a new event: of two forms of a claim, the longer wins. A claim that such a string had
-outranked must become shorter instead, and wins by a time that is one tick later.
-
-An empty bucket can also change without a plan. The ring first lists it as `switching`, which gives its writes the rules
-of READ_OLD. If it is still empty when every member uses that ring, there is nothing to walk, and it switches.
-
-Rejected: an epoch in each record, so that no member is needed (a replica that returns would still build on a lost
-proposal, and a hint cannot be merged into a decided value); stopping writes during the walk (minutes for a large
-bucket); writing the surviving value again (that event could outlive a concurrent delete).
+An empty bucket can change without a plan. The ring lists it as `switching`, which gives its writes the rules of
+READ_OLD. If it is still empty when every member uses that ring, it switches.
 """
 
 from __future__ import annotations
@@ -59,13 +51,13 @@ from quorate.storage.element_types import Element, Expiry
 
 
 def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
-    """`record` of a bucket with this mode, in a form that shows the same latest value in every mode.
+    """Rewrite a record of a bucket with this mode, so that every mode shows the same latest value.
 
-    It is the same object if nothing has to change. Live siblings stay, because the change can still be aborted.
+    Returns `record` itself if nothing has to change. Live siblings stay, because the conversion can still be aborted.
     """
     if conflicts != "siblings":
         return resolve_last_write_wins(record)
-    return _with_one_lifetime(_with_latest_winning(record, now_ms), now_ms)
+    return _with_one_ttl(_with_latest_winning(record, now_ms), now_ms)
 
 
 def _with_latest_winning(record: Record, now_ms: int) -> Record:
@@ -82,7 +74,7 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
     dropped: list[Sibling] = []
     latest: list[Sibling] = []
     for one, shown in zip(record.siblings, representatives(record.siblings), strict=True):
-        if one.time < found.since:  # An expired string may be what ends an earlier generation of the elements.
+        if one.time < found.since:  # An expired string may be what ends an earlier key epoch of the elements.
             kept.append(one)
         elif shown.dot in dots and (one is shown or (shows_string and 0 < one.operation == shown.operation)):
             attempt = replace(one, kind=shown.kind, expiry_ms=shown.expiry_ms)
@@ -95,8 +87,8 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
     return record if siblings == record.siblings else Record(record.clock, siblings, record.elements)
 
 
-def _with_one_lifetime(record: Record, now_ms: int) -> Record:
-    """`record` in a form whose elements keep their lifetime, although it loses the strings before the latest."""
+def _with_one_ttl(record: Record, now_ms: int) -> Record:
+    """Rewrite `record` so that its elements keep their TTL when all strings but the latest are dropped."""
     if not record.siblings or not has_names(record.elements) or not has_key_epochs(record.elements):
         return record
     found = key_epoch_of(record, now_ms)
@@ -105,13 +97,13 @@ def _with_one_lifetime(record: Record, now_ms: int) -> Record:
     elements, siblings, latest = record.elements, record.siblings, found.siblings[-1]
     alone = current_key_epoch([], expiry_elements(elements), (), now_ms)
     if alone.since > found.since or _ends_before(alone.expiry_ms, found):
-        elements = tuple([_prolonged_claim(element, found) for element in elements])
+        elements = tuple([_prolonged_expiry(element, found) for element in elements])
     if _ends_before(current_key_epoch([latest], expiry_elements(elements), (), now_ms).expiry_ms, found):
         siblings = [_prolonged_attempt(one, latest, found) for one in siblings]
         latest = _prolonged_attempt(latest, latest, found)
     left = current_key_epoch([latest], expiry_elements(elements), (), now_ms)
     if left.expiry_ms != found.expiry_ms or left.own != found.own:
-        elements = tuple([_exact_claim(element, found) for element in elements])
+        elements = tuple([_exact_expiry(element, found) for element in elements])
     return (
         record
         if (siblings, elements) == (record.siblings, record.elements)
@@ -123,39 +115,39 @@ def _ends_before(expiry_ms: int, found: KeyEpoch) -> bool:
     return expiry_ms > 0 and not 0 < found.expiry_ms <= expiry_ms
 
 
-def _present_claim(element: Element, found: KeyEpoch) -> Expiry | None:
-    """The lifetime that `element` claims for the generation that lives, if any."""
-    claim = element.value
-    return claim if isinstance(claim, Expiry) and element.time >= found.since and not is_boundary(element) else None
+def _present_expiry(element: Element, found: KeyEpoch) -> Expiry | None:
+    """The `Expiry` in `element`, if it has one that applies to the live key epoch."""
+    expiry = element.value
+    return expiry if isinstance(expiry, Expiry) and element.time >= found.since and not is_boundary(element) else None
 
 
-def _prolonged_claim(element: Element, found: KeyEpoch) -> Element:
-    if (claim := _present_claim(element, found)) is None:
+def _prolonged_expiry(element: Element, found: KeyEpoch) -> Element:
+    if (expiry := _present_expiry(element, found)) is None:
         return element
-    if _ends_before(claim.expiry_ms, found):
-        claim = replace(claim, expiry_ms=found.expiry_ms, own=found.own)
-    return replace(element, value=replace(claim, since=min(claim.since, found.since)))
+    if _ends_before(expiry.expiry_ms, found):
+        expiry = replace(expiry, expiry_ms=found.expiry_ms, own=found.own)
+    return replace(element, value=replace(expiry, since=min(expiry.since, found.since)))
 
 
-def _exact_claim(element: Element, found: KeyEpoch) -> Element:
-    if (claim := _present_claim(element, found)) is None:
+def _exact_expiry(element: Element, found: KeyEpoch) -> Element:
+    if (expiry := _present_expiry(element, found)) is None:
         return element
-    exact = replace(claim, expiry_ms=found.expiry_ms, own=found.own)
-    return element if exact == claim else replace(element, value=exact, time=min(element.time + 1, TIME_MAX))
+    exact = replace(expiry, expiry_ms=found.expiry_ms, own=found.own)
+    return element if exact == expiry else replace(element, value=exact, time=min(element.time + 1, TIME_MAX))
 
 
 def _prolonged_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Sibling:
-    """`one` with the key's lifetime, if it is an attempt at the write `latest`. A change by a command wins over it."""
+    """Give `one` the key's TTL if it is an attempt at the same write as `latest`. A later EXPIRE still wins over it."""
     if one.dot != latest.dot and not 0 < one.operation == latest.operation:
         return one
     return replace(one, expiry_ms=found.expiry_ms) if found.own else with_bucket_expiry(one, found.expiry_ms)
 
 
 def without_revived_elements(record: Record, now_ms: int) -> Record:
-    """A settled `record` without the expired elements that would live beside its winner alone.
+    """Remove from a `settled` record the expired elements that would return if only its winning sibling stayed.
 
-    It must be the merge of all replicas, because another may know a longer lifetime. A tree of members goes only
-    if all of them have expired; see `revived_members_before`.
+    `record` must be the merge of all replicas, because another may know a longer TTL. A tree of paged members is
+    removed only if all of them have expired; see `revived_members_before`.
     """
     if len(record.siblings) < 2 or not has_names(record.elements):
         return record
@@ -166,7 +158,7 @@ def without_revived_elements(record: Record, now_ms: int) -> Record:
 
 
 def revived_members_before(record: Record, now_ms: int) -> int:
-    """The HLC time before which the members of a settled, paged `record` must go; 0: none would return."""
+    """The HLC time before which the members of a `settled`, paged record must be removed; 0 if none would return."""
     if len(record.siblings) < 2 or not is_paged(record):
         return 0
     since = hidden_before(record, now_ms)
@@ -174,12 +166,12 @@ def revived_members_before(record: Record, now_ms: int) -> int:
 
 
 def revives_elements(record: Record, now_ms: int) -> bool:
-    """True if expired elements of a settled `record` would live beside its winner alone."""
+    """True if expired elements of a `settled` record would return if only its winning sibling stayed."""
     return without_revived_elements(record, now_ms) is not record or revived_members_before(record, now_ms) > 0
 
 
 def _without_tombstones(record: Record) -> Record:
-    """`record`, in which no string lives. If one has expired, the latest of those wins."""
+    """Drop the tombstones of a record without a live string, if one of them would win over an expired string."""
     shown = representatives(record.siblings)
     strings = [one for one, other in zip(record.siblings, shown, strict=True) if other.kind != TOMBSTONE]
     strings = [one for one in strings if one.kind != TOMBSTONE]
@@ -192,10 +184,10 @@ def _without_tombstones(record: Record) -> Record:
 
 
 def _inheriting(heir: Sibling, dropped: list[Sibling], live: list[Sibling]) -> Sibling:
-    """`heir`, which also ends the operations of `dropped` siblings: another attempt at such a write may still arrive.
+    """Add the operation ids of `dropped` siblings to `heir`, so that a late retry of those writes is still recognised.
 
-    It ends none of a `live` sibling. Its own ids stay in front, so that this form of the sibling wins when it is merged
-    with the earlier one.
+    The ids of `live` siblings are left out. The heir's own ids stay in front, so that this form of it wins a merge with
+    the earlier one.
     """
     standing = {0, *[one.operation for one in live]}
     operations = [one for sibling in dropped for one in (*sibling.ends, sibling.operation) if one not in standing]

@@ -1,12 +1,11 @@
 """Removes the records of dropped bucket epochs (`node.buckets.bucket_epochs`) from this node, in the background.
 
 No proof is needed, because no request reaches them again. They are removed one by one, which keeps the hash trees
-exact. A pass begins after each change of the bucket epochs, and now and then for records that arrived late.
-What this node wrote while it was cut off is rescued first (`late_writes`).
+exact. A pass begins after each change of the epochs, and now and then for records that arrived late. This node's writes
+from a time when it was cut off are rescued first (`late_writes`).
 
-A dropped register may be the primary of a transaction that still has intents in other buckets, and its mark is the only
-evidence of the commit. So each node first finishes the transactions whose marks it holds. Registers are removed when
-every member reports that it has done so.
+A dropped `conflicts=none` record may hold the only commit record of a transaction that still has intents in other
+buckets. So each node first finishes those transactions, and such records are removed when every member has done so.
 """
 
 from __future__ import annotations
@@ -33,11 +32,11 @@ log = logging.getLogger(__name__)
 RETRY_MS: Final = 1_000
 PASS_INTERVAL_MS: Final = 600_000
 LATE_RECORDS_MS: Final = 15_000
-"""The interval after the first pass for a change: requests that were under way may still store some records."""
+"""The delay of the second pass after a change. Requests that were in flight may still have stored records."""
 
 
 class DroppedBuckets:
-    """Of one node."""
+    """Runs the passes that remove dropped records, and tells other members how far its transactions are finished."""
 
     def __init__(self, node: NodeContext, recovery: Recovery, lone_writes: LoneWrites) -> None:
         self._ports = node.ports
@@ -49,9 +48,9 @@ class DroppedBuckets:
         self._recovery = recovery
         self._late_writes = LateWrites(node, lone_writes)
         self._finished = 0
-        """This node has finished the transactions in all that was dropped up to this ring version."""
+        """This node has finished the transactions in all epochs that were dropped up to this ring version."""
         self._passed = (0, 0)
-        """What the last complete pass went by: `BucketEpochs.changed`, and `ClusterView.drained_version`."""
+        """The values of `BucketEpochs.changed` and `drained_version` in the last complete pass."""
         self._due_ms = 0.0
         self._running = False
         self._peers.dispatch.register({DroppedAsk: self._on_ask, DroppedReply: self._peers.dispatch.on_reply})
@@ -101,7 +100,7 @@ class DroppedBuckets:
                 self._view.drained_version = max(self._view.drained_version, finished)
 
     async def _pass(self) -> bool:
-        """Visit each range of a dropped bucket epoch. False if one has to stay for now."""
+        """Clear each range of a dropped bucket epoch. False if one has to stay for now."""
         complete = True
         async for prefix in self._streamer.buckets():
             if self._view.bucket_epochs.is_dropped(prefix[3:]):

@@ -1,9 +1,8 @@
-"""Deleting, staging and swapping buckets: each is one decision of the members (`node.buckets.bucket_epochs`).
+"""Deletes, stages and swaps buckets, each by one decision of the members (`node.buckets.bucket_epochs`).
 
-The reply comes when all members in reach use the new ring. A member that is away adopts it when it reconnects, before
-any other member accepts a request from it. Until then it may accept writes in the retired bucket epoch. So a
-client's flush needs all members, and an admin's change is refused unless `node.buckets.late_write_rules` covers those
-that are away.
+The reply comes when all reachable members use the new ring. An absent member may accept writes in the retired epoch
+until it reconnects. So a client's flush needs all members, and an operator's change is refused unless the absent
+members can rescue their writes (`node.buckets.late_write_rules`).
 """
 
 from __future__ import annotations
@@ -50,11 +49,11 @@ ADOPTED_WITHIN_MS: Final = 3_000
 
 Reply = Callable[[Admin | Failure], None]
 Change = Callable[[ClusterMetadata, int], BucketEpochs]
-"""change(present metadata, next ring version) raises `CallerError`"""
+"""Computes the new table from the present metadata and the next ring version. May raise `CallerError`."""
 
 
 class BucketEpochChanges:
-    """The bucket epochs of this cluster, changed from this node."""
+    """Handles the requests to this node that delete, flush, load or roll back buckets."""
 
     def __init__(
         self,
@@ -75,7 +74,7 @@ class BucketEpochChanges:
         self._hints = storage.hints
 
     def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
-        """See `node.store.ClusterAdmin.delete_buckets`."""
+        """Delete buckets with all their epochs, as described for `node.store.ClusterAdmin.delete_buckets`."""
 
         def deleted(present: ClusterMetadata, version: int) -> BucketEpochs:
             table = present.bucket_epochs
@@ -86,7 +85,7 @@ class BucketEpochChanges:
         run(self._decided(buckets, deleted, force), reply)
 
     def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply) -> None:
-        """See `node.store.ClusterAdmin.flush_buckets`."""
+        """Empty buckets for a client, as described for `node.store.ClusterAdmin.flush_buckets`."""
 
         def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
             return present.bucket_epochs.flushed(buckets, version, _spared(present, buckets))
@@ -108,12 +107,12 @@ class BucketEpochChanges:
         return [member for member in self._view.other_numbers if member not in found]
 
     async def _ring_versions(self, members: list[int]) -> dict[int, int]:
-        """Of those that answer."""
+        """The ring version of each of `members` that answers."""
         found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
         return {member: answer.confirmed[1] for member, answer in found.items()}
 
     def take(self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply, force: bool = False) -> None:
-        """See `node.store.ClusterAdmin.change_bucket_epoch`."""
+        """Take one step of a load or rollback, as described for `node.store.ClusterAdmin.change_bucket_epoch`."""
         lost = LostDisks()
 
         def changed(present: ClusterMetadata, version: int) -> BucketEpochs:
@@ -145,7 +144,8 @@ class BucketEpochChanges:
         run(taken(), reply)
 
     def _region_away(self, bucket: bytes) -> Failure | None:
-        """Only its own region acknowledges a staged write. Another would show half a load until it has the rest."""
+        """A failure if a region that stores the bucket is unreachable. It would show half a load until it had the
+        rest."""
         view = self._view
         placements = [placement for one in view.listed(bucket) for placement in one.placements]
         all_replicas = sorted({member for placement in placements for member in placement.all_replicas})
@@ -207,7 +207,7 @@ class BucketEpochChanges:
         return Admin({**document, "unreached": self._peers.names(away)})
 
     async def _behind(self, version: int, away: list[int]) -> list[int]:
-        """Wait until all members but those `away` use the ring `version`. Returns those that do not in time."""
+        """Wait until all members except those `away` use ring `version`. Returns those that do not in time."""
         ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
         behind = [member for member in self._view.other_numbers if member not in away]
         while True:
@@ -219,10 +219,10 @@ class BucketEpochChanges:
 
 
 def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
-    """Each group of members that can acknowledge a write to one of the buckets, and how many of them it takes.
+    """Each group of members that can acknowledge a write to one of the buckets, with the number that it takes.
 
-    The bucket's `w` does not matter: a request may ask for less. One member alone rescues its writes, if it has another
-    in its region to ask.
+    The bucket's w does not matter, because a request may ask for less. A single member does not count if its region has
+    others: it rescues its own writes.
     """
     names = [DEFAULTS, *view.named()] if ALL_BUCKETS in buckets else buckets
     kinds: dict[object, BucketView] = {(one.scheme, one.serialised): one for one in map(view.bucket, names)}
@@ -239,7 +239,8 @@ def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[S
 
 
 def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDisks) -> BucketEpochs:
-    """`table`. Raises `CallerError` if it returns to keys that may have half a transaction since disks were `lost`."""
+    """Return `table`, or raise `CallerError` if it restores keys that may hold half a transaction after `lost`
+    disks."""
     if lost.emptied:
         after = lost.exposure(replace(present, used_bucket_epochs=table))
         if not set(after.buckets) <= set(lost.exposure(present).buckets):
@@ -248,7 +249,8 @@ def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDis
 
 
 def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
-    """The read-only buckets. Raises `CallerError` if `buckets` names one."""
+    """The read-only buckets, which a deletion of all buckets leaves alone. Raises `CallerError` if `buckets` has
+    one."""
     read_only = [name for name, settings in present.buckets.buckets.items() if settings.read_only]
     if named := [name for name in read_only if name in buckets]:
         raise CallerError(is_read_only(named[0]))

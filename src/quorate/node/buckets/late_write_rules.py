@@ -1,22 +1,19 @@
-"""Late writes: those that a cut-off member acknowledges in a bucket epoch which the others have already retired.
+"""The rules for *late writes*, which a cut-off member acknowledges in a bucket epoch that the others have retired.
 
-One node alone must accept a write with w=1, and the others cannot tell that node from one that is down. So a bucket may
-be deleted or replaced while one member of a region is away, and that member rescues its own late writes:
+A single node must accept a write with w=1, and the others cannot tell it from a node that is down. So a bucket may be
+deleted or replaced while one member of a region is away, and that member rescues its own late writes:
 
-1. A write with w=1 needs a recent answer from another member of the region, the *contact*. The command replies only
-   when contacts from before the change have run out, so a write with contact began before that reply.
-2. A write without contact is *lone*. It is stored together with a `Span`, and under a new actor, so that partial sums
-   and HyperLogLogs hold only lone additions (`node.buckets.lone_spans`).
-3. With its next contact, the member copies the lone writes from retired bucket epochs into the live ones
-   (`node.buckets.late_writes`). They count as concurrent with the keys there, and replace none.
+1. A write with w=1 checks for *contact*: a recent answer from another member of the region. The command that changes
+   the bucket replies only after older contacts have run out, so a write with contact began before that reply.
+2. A write without contact is *lone*. It is stored with a `Span`, and under a new actor, so that counter shards and
+   HyperLogLogs hold only lone additions (`node.buckets.lone_spans`).
+3. On its next contact, the member copies its lone writes from retired epochs into the live ones
+   (`node.buckets.late_writes`). They count as concurrent with the values there.
 
-It leaves out a span that provably ended before the change. That compares two durations, each measured on one machine,
-so clocks need not agree. Without proof the writes stay, as they would after a DEL that could not see them.
+It leaves out a span that provably ended before the change. The proof compares two durations, each measured on one
+machine, so clocks need not agree. Without proof the writes stay, as they would after a DEL that could not see them.
 
-Two members that are away could acknowledge writes together, so the command is then refused (`could_acknowledge`).
-
-Rejected: comparing times of day (a slow clock loses writes); taking a refused connection as proof that a member is
-stopped (it can start again while it is still cut off).
+Two absent members could acknowledge writes together, so the command is then refused (`could_acknowledge`).
 """
 
 from __future__ import annotations
@@ -38,38 +35,38 @@ from quorate.node.pages.page_set import PageSet
 from quorate.storage.element_types import Elements
 
 CONTACT_MS: Final = 700
-"""How long an answer counts as contact, from the moment of asking."""
+"""How long an answer from another member counts as contact, measured from the request."""
 REPLY_DELAY_MS: Final = 800
-"""How long a command waits after the change if a member is away."""
+"""How long a command that replaces a bucket delays its reply if a member is away."""
 SPAN_MS: Final = 200
 SPANS_MAX: Final = 64
 _DRIFT: Final = 0.001
-"""By how much the rates of two clocks may differ."""
+"""The largest assumed difference between the rates of two clocks."""
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True):
-    """A time in which a member began lone writes."""
+    """A period in which this member began lone writes."""
 
     first_actor: int
     first_time: int
-    """Its events have at least this actor and this HLC time."""
+    """The lone writes of this period have at least this HLC time, and at least `first_actor` as their actor."""
     ring_version: int
     staged: list[int]
-    """The bucket epochs that were staged. Their rows must not become live."""
+    """The bucket epochs that were staged then. Rows of a load must not be copied into a live epoch."""
     ends_monotonic_ms: float
     ends_wall_ms: int
 
     def is_before(self, change_age_ms: float, monotonic_ms: float, wall_ms: int) -> bool:
-        """True if it ended before the reply to a change that is at most `change_age_ms` old.
+        """True if the span ended before the reply to a change that is at most `change_age_ms` old.
 
-        The wall clock can jump, and the monotonic one begins anew after a reboot. So both have to show this.
+        Both clocks must show this, because the wall clock can jump and the monotonic one restarts on a reboot.
         """
         age_ms = min(monotonic_ms - self.ends_monotonic_ms, wall_ms - self.ends_wall_ms)
         return age_ms > change_age_ms * (1 + _DRIFT) - REPLY_DELAY_MS / 2
 
 
 def joined(spans: Sequence[Span]) -> Span:
-    """One span that covers these, which are in the order of their beginnings."""
+    """One span that covers all `spans`, which must be ordered by their beginnings."""
     return replace(
         spans[-1],
         first_actor=min(one.first_actor for one in spans),
@@ -80,7 +77,7 @@ def joined(spans: Sequence[Span]) -> Span:
 
 
 def thinned(spans: list[Span]) -> list[Span]:
-    """If there are too many, join the two neighbours that are shortest together."""
+    """Keep the number of spans within `SPANS_MAX`, by joining the two neighbours that are shortest together."""
     if len(spans) <= SPANS_MAX:
         return spans
     at = min(range(1, len(spans) - 1), key=lambda at: abs(spans[at + 1].ends_wall_ms - spans[at - 1].ends_wall_ms))
@@ -88,14 +85,15 @@ def thinned(spans: list[Span]) -> list[Span]:
 
 
 def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[int], int]]) -> bool:
-    """True if `away` has enough members of any group. Each group comes with the number that a write needs."""
+    """True if the members `away` could acknowledge a write. Each of `groups` comes with the number that a write
+    needs."""
     return any(sum(member in away for member in members) >= needed for members, needed in groups)
 
 
 def written_in(span: Span, pages: PageSet, record: Record, bucket_epoch: int) -> Record | None:
-    """What was written to `record` from the beginning of `span` on; None: nothing. Raises `PagesMissing`.
+    """The part of `record` that this member wrote from the beginning of `span` on, or None. Raises `PagesMissing`.
 
-    The events get other actors. Their own would cover earlier events, which a restore may have made live again.
+    The events get new actors. Their own would cover earlier events, which a restore may have made live again.
     """
     actors: dict[Actor, Actor] = {
         actor: memberless_actor(xxh3_64_intdigest(b"%d %d" % (actor, bucket_epoch)))
@@ -120,7 +118,7 @@ def written_in(span: Span, pages: PageSet, record: Record, bucket_epoch: int) ->
 
 
 def _elements_since(pages: PageSet, record: Record, time: int) -> Elements:
-    """At least the elements from `time` on, with the resets subtracted from their sums."""
+    """At least the record's elements from `time` on, with observed resets subtracted from counter shards."""
     elements = record.elements
     if layout.is_paged(record):
         others, trees = layout.split(pages, elements, 0)

@@ -1,9 +1,7 @@
 """Copies this node's late writes from retired bucket epochs into the live ones (`node.buckets.late_write_rules`).
 
-It reads the hints first, which usually hold them all, and then the records: a crash may have come before a hint was
-stored. Both stay until it has finished (`LoneSpans.holds`). Copying a write again changes nothing.
-
-It also answers the other members, with the time since this node adopted each bucket's live bucket epoch.
+It reads the hints first, which usually hold them all, and then the records, in case a crash came before a hint was
+stored. Both stay until it has finished (`LoneSpans.holds`). Copying a write twice changes nothing.
 """
 
 from __future__ import annotations
@@ -43,7 +41,7 @@ BUCKETS_REMEMBERED_MAX: Final = 4_096
 
 
 class LateWrites:
-    """Of one node."""
+    """Rescues lone writes when contact returns, and tells other members how long ago each bucket was replaced."""
 
     def __init__(self, node: NodeContext, lone_writes: LoneWrites) -> None:
         self._node = node
@@ -53,9 +51,11 @@ class LateWrites:
         self._view = node.view
         self._spans = node.storage.lone_spans
         self._table: BucketEpochs | None = None
-        """None until the node serves: an old or empty store adopts rings that were decided long ago."""
+        """The epochs in the previous ring. None until the node serves: until then it may adopt rings decided long
+        ago."""
         self._live_since_ms: dict[bytes, float | None] = {}
-        """By bucket, and `ALL_BUCKETS` for the others. None: since before this process began."""
+        """Bucket → when this node adopted its live epoch, or None if before this process. `ALL_BUCKETS` covers the
+        rest."""
         self._started = False
         self._running = False
         lone_writes.on_lone_write = self._wake
@@ -129,7 +129,8 @@ class _Interrupted(Exception):
 
 
 class _Rescue:
-    """One pass. It keeps to the ring of its beginning: a later change also deletes what the pass has copied."""
+    """One pass that copies late writes. It keeps the ring of its start: a later change also deletes what it has
+    copied."""
 
     def __init__(self, node: NodeContext, lone_writes: LoneWrites, streamer: RangeStreamer, spans: list[Span]) -> None:
         self._node = node
@@ -140,10 +141,10 @@ class _Rescue:
         self._lone_writes = lone_writes
         self._streamer = streamer
         self._late: dict[bytes, Span | None] = {}
-        """By stored bucket."""
+        """Caches the results of `_late_span`."""
 
     async def run(self) -> None:
-        """Raises `StorageError`, `Overloaded`, `_Interrupted`."""
+        """Copy the late writes from all hints and records. Raises `StorageError`, `Overloaded`, `_Interrupted`."""
         if all(span.ring_version >= self._table.changed for span in self._spans):
             return
         for replica in list(self._storage.hints.by_replica):
@@ -159,7 +160,7 @@ class _Rescue:
                         self._copy(copy, span)
 
     async def _late_span(self, stored: bytes) -> Span | None:
-        """The span that covers all late writes to this stored bucket; None: there are none."""
+        """The span that covers all late writes to a stored bucket, or None if there are none."""
         if not self._table.is_retired(stored) or self._node.view.bucket(stored).serialised:
             return None
         if stored not in self._late:
@@ -175,7 +176,7 @@ class _Rescue:
         return self._late[stored]
 
     async def _age_of_change(self, name: bytes) -> float | None:
-        """At most how long ago the bucket got its live bucket epoch; None: no member can tell."""
+        """An upper bound for the time since the bucket got its live epoch, or None if no member knows."""
         node, clock = self._node, self._ports.clock
         asked_ms, members = clock.monotonic_ms(), self._lone_writes.to_ask()
         found = await answers(node.peers, members, partial(ContactAsk, bucket=name), ASK_TIMEOUT_MS)
@@ -214,6 +215,6 @@ class _Rescue:
                 if replica != self._ports.number:
                     storage.hints.keep(replica, live_key, body, bucket.flags, 0)
         except Overloaded:
-            if not placement.stores:  # Otherwise anti-entropy delivers it.
+            if not placement.stores:  # If this node is a replica, anti-entropy delivers the write.
                 raise
         self._ports.count("late_writes_kept")

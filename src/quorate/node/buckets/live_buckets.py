@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_name, is_same_key, key_hash, split_storage_key, storage_key
 from quorate.dynamo.quorum.requests import GetRequest
 from quorate.dynamo.ring.buckets import is_read_only
@@ -37,15 +37,15 @@ if TYPE_CHECKING:
 
 Reply = Callable[[Any], None]
 
-RETIRED: Final = "the bucket has just been deleted or replaced"
+RETIRED: Final = Code.BUCKET_REPLACED.value
 RING_DELAY_MS: Final = 50
-"""How long a write waits for the ring by which another node has refused it."""
+"""How long a write waits for a newer ring after another node has refused it as retired."""
 CLOSED_WAIT_MS: Final = 2_000
 
 
 def is_refusal(result: object) -> bool:
     """True if a request did nothing because its bucket epoch is retired."""
-    return isinstance(result, Failure) and result.kind == "unavailable" and result.message == RETIRED
+    return isinstance(result, Failure) and result.kind == "unavailable" and result.code is Code.BUCKET_REPLACED
 
 
 def _needs_live(request: GetRequest | PutRequest) -> bool:
@@ -55,7 +55,7 @@ def _needs_live(request: GetRequest | PutRequest) -> bool:
 
 
 def _begins_a_write(put: PutRequest) -> bool:
-    """False for the steps that settle a take (`doubts`), and for an inquiry, whose condition never holds."""
+    """False for steps that only finish an earlier write, and for a probe whose condition can never hold."""
     if put.origin_node is not None and not takes_data(put.changes):
         return False
     if put.step is not None and not is_ordinary(put.step):
@@ -65,7 +65,7 @@ def _begins_a_write(put: PutRequest) -> bool:
 
 
 class LiveBuckets:
-    """Of one coordinator."""
+    """Translates the bucket of each request into its live epoch, and restarts requests whose epoch is retired."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -76,7 +76,7 @@ class LiveBuckets:
         return request if stored is request.bucket else replace(request, bucket=stored)
 
     def of_put(self, request: PutRequest, reply: Reply, remaining_ms: int) -> tuple[PutRequest, Reply] | None:
-        """The put to coordinate, and its callback. None: it is refused, and has its reply."""
+        """The put to coordinate, and its callback. None if the put has been refused, or will start again later."""
         table = self._view.bucket_epochs
         if not _needs_live(request):
             return request, reply
@@ -112,7 +112,7 @@ class LiveBuckets:
         if remaining_ms or request.delivery is not None or not is_ordinary(request.step):
             end(False)
         elif request.bucket.startswith(BUCKET_PREFIX):
-            end(False)  # The bucket may lose `conflicts=none`.
+            end(False)  # A deleted table's bucket may lose `conflicts=none`.
         else:
             node.rings.when_newer(self._view.version, partial(end, True))
             node.ports.scheduler.call_later(CLOSED_WAIT_MS, partial(end, False))
@@ -123,7 +123,8 @@ class LiveBuckets:
         return table.is_retired(stored) or table.is_closed(stored)
 
     def read_only_refusal(self, stored: bytes, put: PutRequest | None) -> Failure | None:
-        """A load may write to a read-only bucket, a transaction may read it, and a write in doubt may finish in it."""
+        """The failure for a write to a read-only bucket, or None for a load, a read, or a step that finishes a
+        write."""
         if (put is None or _begins_a_write(put)) and self._view.bucket_epochs.is_live(stored):
             return Failure("caller", is_read_only(bucket_name(stored)))
         return None
@@ -159,7 +160,8 @@ class LiveBuckets:
             reply(result)
 
     def _with_own_context(self, request: PutRequest) -> PutRequest:
-        """A context from another bucket epoch has seen nothing of this one, and meets no condition in it."""
+        """Empty a context that comes from another epoch of the bucket: it has seen nothing here, and meets no
+        condition."""
         seen = request.context
         if seen is None or not seen.key_hash:
             return request

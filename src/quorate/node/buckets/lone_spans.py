@@ -1,4 +1,4 @@
-"""When this node wrote without contact to another member (`node.buckets.late_write_rules`).
+"""Records the periods in which this node wrote without contact to another member (`node.buckets.late_write_rules`).
 
 A span reaches the disk no later than its first write, so no crash separates the two.
 """
@@ -23,7 +23,7 @@ NEW_ACTORS_MAX: Final = 8
 
 
 class LoneSpans:
-    """Of one store."""
+    """Keeps the spans of lone writes in memory and on disk, until their writes are rescued."""
 
     def __init__(self, ports: Ports, view: NodeView, storage: NodeStorage) -> None:
         self._clock = ports.clock
@@ -32,7 +32,7 @@ class LoneSpans:
         stored = load_whole(ports.engine, SPANS_KEY)
         self._spans = [] if stored is None else msgspec.msgpack.decode(stored, type=list[Span])
         self._taken: list[Span] = []
-        """Those whose writes are being copied."""
+        """The spans whose writes are being copied."""
         self._open_until_ms = float("-inf")
 
     @property
@@ -44,7 +44,7 @@ class LoneSpans:
         return self.exist and self._view.is_retired(key)
 
     def note(self) -> None:
-        """A lone write begins. Raises `Overloaded` if no epoch is at hand."""
+        """Call this before each lone write. Raises `Overloaded` if no new actor is available."""
         now_ms, wall_ms = self._clock.monotonic_ms(), self._clock.wall_ms()
         if now_ms < self._open_until_ms:
             return
@@ -59,11 +59,11 @@ class LoneSpans:
         self._save()
 
     def end_span(self) -> None:
-        """The ring has changed. The next lone write begins another span."""
+        """Make the next lone write begin a new span, because the ring has changed."""
         self._open_until_ms = float("-inf")
 
     def take(self) -> list[Span]:
-        """This node has contact again. Returns all spans so far, which stay until `forget_taken`."""
+        """Return all spans for a rescue, now that this node has contact again. They stay until `forget_taken`."""
         self._storage.first_actor = 0
         self.end_span()
         if self._taken and self._spans:  # An earlier attempt has failed.

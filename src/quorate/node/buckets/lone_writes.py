@@ -1,7 +1,7 @@
-"""Finds out whether a write with w=1 is lone (`node.buckets.late_write_rules`).
+"""Decides whether a write with w=1 is *lone*: made without contact to another member (`node.buckets.late_write_rules`).
 
-While such writes arrive, the node renews its contact in the background. After a quiet time, the first of them waits for
-one answer from another member of the region. If none can answer, no write waits.
+While such writes arrive, the node renews its contact in the background. After a quiet time, the first write waits for
+one answer from another member of the region. If none is reachable, no write waits.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class _Waiting(NamedTuple):
 
 
 class LoneWrites:
-    """Of one coordinator."""
+    """Tracks this node's contact with its region, and delays w=1 writes while it renews that contact."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -47,7 +47,7 @@ class LoneWrites:
         self._spans = node.storage.lone_spans
         self._contact_until_ms = self._renew_ms = self._ask_ms = float("-inf")
         self._is_alone = False
-        """No member has answered in time since the last contact."""
+        """True if no member has answered in time since the last contact."""
         self._waiting: list[_Waiting] = []
         self.on_lone_write: Callable[[], None] = lambda: None
 
@@ -60,7 +60,7 @@ class LoneWrites:
         return [member for member in peers.nearest_first(self.neighbours(), 0) if peers.usable(member)][:ASKED_MAX]
 
     def has_contact(self) -> bool:
-        """True if every command whose change this node lacks has yet to reply."""
+        """True if no command can have replied yet whose change of buckets this node does not know."""
         return self._clock.monotonic_ms() < self._contact_until_ms
 
     def renew(self) -> None:
@@ -77,7 +77,7 @@ class LoneWrites:
             asked.start(partial(self._on_answer, member, now_ms))
 
     def delays(self, request: PutRequest, reply: Reply, is_forwarded: bool, caught_up: bool, timeout_ms: int) -> bool:
-        """True if the write starts again later, or has been refused."""
+        """True if the caller must not run the write now, because it will start again later or has been refused."""
         now_ms = self._clock.monotonic_ms()
         if now_ms < self._renew_ms:
             return False

@@ -18,11 +18,11 @@ from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX
 class DroppedReply(PeerMessage, frozen=True, tag=111):
     id: Count
     finished: Count
-    """Of all that were dropped up to this ring version."""
+    """The member has finished the transactions in all bucket epochs that were dropped up to this ring version."""
 
 
 class DroppedAsk(PeerMessage, frozen=True, tag=110):
-    """How far have you finished the transactions of dropped bucket epochs?"""
+    """Asks a member how far it has finished the transactions in dropped bucket epochs."""
 
     id: Count
 
@@ -35,7 +35,8 @@ class VacantReply(PeerMessage, frozen=True, tag=119):
 
 
 class VacantAsk(PeerMessage, frozen=True, tag=118):
-    """Of which of these buckets do you hold nothing, by this ring or a later one?"""
+    """Asks a member which of `buckets` it holds nothing of. It names none unless it has `ring_version` or a later
+    one."""
 
     id: Count
     ring_version: Count
@@ -47,13 +48,13 @@ class VacantAsk(PeerMessage, frozen=True, tag=118):
 class ContactReply(PeerMessage, frozen=True, tag=121):
     id: Count
     changed: Count
-    """`BucketEpochs.changed` of the sender."""
+    """The ring version in which the sender last saw a bucket deleted or replaced."""
     live_ms: Count | None
-    """For how long the sender has used the bucket's live bucket epoch; None: it cannot tell."""
+    """How long the sender has used the bucket's live epoch, or None if it does not know."""
 
 
 class ContactAsk(PeerMessage, frozen=True, tag=120):
-    """When did the buckets last change (`node.buckets.late_write_rules`)?"""
+    """Asks a member when buckets were last deleted or replaced (`node.buckets.late_write_rules`)."""
 
     id: Count
     bucket: BucketOrAll

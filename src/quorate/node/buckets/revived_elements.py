@@ -1,8 +1,7 @@
 """Removes the expired elements that would return when a record loses its siblings (`node.buckets.conversion_rules`).
 
-A large collection gets a new tree without them, which is made in steps.
-
-Rejected: rewriting the lifetime elements instead (a merge with an older copy could choose their earlier form).
+A large collection gets a new tree without them, built in steps. Rewriting their TTL would not work: a merge with an
+older copy could choose its earlier form.
 """
 
 from __future__ import annotations
@@ -21,14 +20,15 @@ from quorate.node.pages.selections import LongSelection
 
 
 async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:
-    """A settled `record` of any size without those elements. Its pages are stored. None: try again."""
+    """A `settled` record of any size without the elements that would return. Stores its pages. None means: try
+    again."""
     since = revived_members_before(record, now_ms)
     record = without_revived_elements(record, now_ms)
     if not since:
         return record
     pages = store.of(key)
     pages.selections = {}
-    while True:  # Once for each type.
+    while True:  # One round for each type of element.
         try:
             trimmed = without_older(pages, record, since)
             store.commit(pages, trimmed)
@@ -39,5 +39,5 @@ async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: 
             store.restore(error)
             return None
         else:
-            store.stage(key, roots_of(trimmed.elements), ())  # This node may be no replica.
+            store.stage(key, roots_of(trimmed.elements), ())  # Keep the pages even if this node is not a replica.
             return trimmed

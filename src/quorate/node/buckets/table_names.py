@@ -4,7 +4,7 @@ from typing import Final
 
 BUCKET_PREFIX: Final = b"dynamodb."
 TOKEN_BUCKET: Final = b"dynamodb"
-"""Holds the tokens of recent transactions, of all tables."""
+"""The bucket that holds the idempotency tokens of recent DynamoDB transactions, for all tables."""
 
 
 def is_for_tables(bucket: bytes) -> bool:

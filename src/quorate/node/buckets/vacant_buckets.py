@@ -36,15 +36,15 @@ from quorate.node.membership.paxos.decisions import RingDecisions
 
 LOOK_INTERVAL_MS: Final = 1_000
 IDLE_INTERVAL_MS: Final = 30_000
-"""After a round that freed nothing, unless another bucket is deleted."""
+"""The pause after a round that freed nothing. Deleting another bucket ends it."""
 ASK_TIMEOUT_MS: Final = 20_000
-SEEKS_PER_TURN: Final = 16
+SEEKS_PER_STEP: Final = 16
 _OF_A_TABLE: Final = BucketSettings(conflicts="none")
-"""What CreateTable sets."""
+"""The settings that DynamoDB's CreateTable gives a bucket."""
 
 
 class VacantBuckets:
-    """Of one node."""
+    """Leads the freeing of entries if this is the first reachable member, and answers `VacantAsk`."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
         """`has_guests()`: true while a former member may still hand over records."""
@@ -59,7 +59,7 @@ class VacantBuckets:
         self._answering = False
         self._due_ms = 0.0
         self._idle_since = 0
-        """`BucketEpochs.changed` at the last round that freed nothing."""
+        """The value of `BucketEpochs.changed` in the last round that freed nothing."""
         self._peers.dispatch.register({VacantAsk: self._on_ask, VacantReply: self._peers.dispatch.on_reply})
 
     def stop(self) -> None:
@@ -90,7 +90,7 @@ class VacantBuckets:
             self._due_ms, self._idle_since = clock.monotonic_ms() + IDLE_INTERVAL_MS, table.changed
 
     async def _round(self) -> bool:
-        """True if any entry was freed."""
+        """Try to free some old entries. True if any was freed."""
         view = self._view
         names = await self._vacant_everywhere(self._candidates(), 0)
         if not names or not await self._decide(lambda present: _closed(present, names)):
@@ -112,7 +112,7 @@ class VacantBuckets:
         return count > 0
 
     def _candidates(self) -> list[bytes]:
-        """A random run of the old entries, so that buckets in use do not hold up the others."""
+        """A random slice of the old entries, so that buckets which are in use do not hold up the others."""
         metadata = self._view.metadata
         table = metadata.bucket_epochs
         oldest = sorted(table.buckets, key=lambda name: table.buckets[name].changed)
@@ -192,7 +192,7 @@ class VacantBuckets:
                 else:
                     at = _first_that_reaches(key[2:], ranges, at + 1)
                 seeks += 1
-                if seeks % SEEKS_PER_TURN == 0:
+                if seeks % SEEKS_PER_STEP == 0:
                     await pause(self._ports, 0)
         return found
 
@@ -204,7 +204,7 @@ def _first_that_reaches(key: bytes, ranges: list[tuple[bytes, bytes]], at: int) 
 
 
 def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
-    """Cursors of indexes and feeds name the bucket epoch, and must stay valid."""
+    """True if the bucket has only one epoch and no index or feed, whose cursors name the epoch and must stay valid."""
     table = metadata.bucket_epochs
     entry = table.buckets.get(name)
     is_single = entry is not None and entry.previous is None and entry.staged is None
