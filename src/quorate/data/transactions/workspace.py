@@ -193,7 +193,7 @@ class Workspace:
             if names and (is_long(request.changes) or not draft.element_list.can_edit(request, names)):
                 yield from self._paging(key, draft)
         if is_long(request.changes):
-            yield from self._rehearsing(request)
+            yield from self._precomputing(request)
 
     def _paging(self, key: Key, draft: Draft) -> Divided[None]:
         record = draft.whole()
@@ -203,7 +203,7 @@ class Workspace:
             paged = Record(record.clock, record.siblings, joined(record.elements[: -len(values)], [top]))
             self._drafts[key] = replace(draft, record=paged, element_list=None, edits=0)
 
-    def _rehearsing(self, request: PutRequest) -> Iterator[object]:
+    def _precomputing(self, request: PutRequest) -> Iterator[object]:
         """Compute a long write incrementally (`node.pages.long_writes`). The next put must be that request."""
         key = (request.bucket, request.key)
         if isinstance(self.apply(GetRequest(*key)), Failure):
@@ -332,7 +332,7 @@ class Workspace:
     def _put(self, before: Draft, request: PutRequest) -> Any:
         key, names, record, elements = (
             (request.bucket, request.key),
-            None if self._is_rehearsed(request) else edited_names(request),
+            None if self._is_precomputed(request) else edited_names(request),
             before.record,
             before.element_list,
         )
@@ -383,9 +383,9 @@ class Workspace:
         if is_paged(record):
             return True
         elements = () if record is None else record.elements
-        return self._is_rehearsed(request) or not fits_unpaged(elements, request.changes)
+        return self._is_precomputed(request) or not fits_unpaged(elements, request.changes)
 
-    def _is_rehearsed(self, request: PutRequest) -> bool:
+    def _is_precomputed(self, request: PutRequest) -> bool:
         pages = self._pages.get((request.bucket, request.key))
         return pages is not None and pages.incremental is not None
 

@@ -132,19 +132,15 @@ class CompletionRecords:
 
 
 def _without_values(before: GetResult) -> GetResult:
-    """Strip the values from the reply to an unconditional TTL change, which needs only the key's existence and old
-    TTL."""
+    """Strip the values from the reply to an unconditional TTL change, which reports only existence and the old TTL."""
     collection = before.collection
     if collection is not None:
         collection = replace(collection, elements=(replace(collection.elements[0], value=None),), marks=())
     return GetResult(before.context, [replace(sibling, value=b"") for sibling in before.siblings], collection)
 
 
-# Numbers the register writes that this node forwards, so that it can repeat them safely (`completions`).
-
-
 class Deliveries:
-    """Tracks this node's forwarded writes that have no reply yet."""
+    """Numbers the writes that this node forwards, and tracks those that have no reply yet."""
 
     __slots__ = ("_last", "_member", "_open")
 

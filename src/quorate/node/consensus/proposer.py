@@ -224,7 +224,7 @@ class RegisterOperation:
         # Applying a committed intent must not time out, because the key is unusable until then.
         is_committed = one.request.step is not None and one.request.step.action == APPLY
 
-        def on_rehearsed(failure: Failure | None) -> None:
+        def on_precomputed(failure: Failure | None) -> None:
             if failure is not None:
                 self._fail(failure.kind, failure.message)
                 return
@@ -233,7 +233,7 @@ class RegisterOperation:
                 self._ends_ms = max(self._ends_ms, node.ports.clock.monotonic_ms() + more_ms)
             self.start()
 
-        precompute(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_rehearsed)
+        precompute(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_precomputed)
 
     def _changes_nothing(self) -> bool:
         """True if the requests would not change the local copy, so that a read phase may be enough."""
