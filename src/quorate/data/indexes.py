@@ -165,7 +165,7 @@ class Walk:
         span = self._request.span
         assert self.rest is not None, "the walk has not ended"
         if not self._listed.entries:
-            await self._list(self.rest, min(max(count, self._misses) + 1, LIST_PAGE_KEYS_MAX))
+            await self._list(self.rest, min(max(count + 1, 2 * self._request.limit), LIST_PAGE_KEYS_MAX))
         together = max(1, RANGE_BYTES_MAX // self._largest_bytes) if self._largest_bytes else _FIRST_READS
         together = min(together, LISTED_READS_MAX, max(count, self._misses))
         batch, unread = self._listed.entries[:together], self._listed.entries[together:]
@@ -191,7 +191,7 @@ class Walk:
         listed = await steps.Wait[EntriesPage | Failure](partial(self._node.indexes.entries, request))
         if isinstance(listed, Failure):
             raise Failed(listed)
-        self._listed, self._request = listed, replace(self._request, members=listed.members)
+        self._listed, self._request = listed, replace(self._request, limit=limit, members=listed.members)
 
     async def _read(self, key: bytes) -> list[Hit]:
         name = self._request.bucket, key

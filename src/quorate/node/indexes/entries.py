@@ -23,8 +23,16 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
-from quorate.base.limits import MIB
+from quorate.base.keyspace import (
+    bucket_name,
+    canonical_name,
+    is_storage_key,
+    prefix_end,
+    slot_of_name,
+    split_storage_key,
+    storage_key,
+)
+from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SLOTS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness, WriteOperation
 from quorate.dynamo.versions.record import Record, decode_record
@@ -37,6 +45,7 @@ from quorate.node.indexes.removals import Removals
 from quorate.node.indexes.terms import possible_terms
 from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
+from quorate.node.store import got
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import unpack
 
@@ -137,11 +146,7 @@ class IndexEntries:
         """The writes that bring the rows of `key` up to date with the `stored` record."""
         body, batch = self._body(key, stored), list[WriteOperation]()
         indexes = [build for build in builds if not build.index.is_feed]
-        try:
-            record = None if body is None else decode_record(body)
-        except msgspec.DecodeError:
-            self._ports.count("records_unreadable")
-            record = None
+        record = None if body is None else self._record(body)
         try:
             if indexes:
                 batch += self._of_indexes(indexes, key, record, body or b"")
@@ -153,6 +158,13 @@ class IndexEntries:
             raise StorageError(f"its entries cannot be computed: {error!r}") from error
         return batch
 
+    def _record(self, body: bytes) -> Record | None:
+        try:
+            return decode_record(body)
+        except msgspec.DecodeError:
+            self._ports.count("records_unreadable")
+            return None
+
     def _body(self, key: bytes, stored: bytes | None) -> bytes | None:
         try:
             return None if stored is None else unpack(key, stored)[2]
@@ -160,7 +172,9 @@ class IndexEntries:
             self._storage.records.on_damaged(key)  # Repair will write the record again, which indexes it.
             return None
 
-    def _of_indexes(self, builds: list[Build], key: bytes, record: Record | None, body: bytes) -> list[WriteOperation]:
+    def _of_indexes(
+        self, builds: list[Build], key: bytes, record: Record | None, body: bytes, remembers: bool = True
+    ) -> list[WriteOperation]:
         partition, bucket, name = split_storage_key(key)
         rows, indexes = [build.row_of(key) for build in builds], [build.index for build in builds]
         possible: list[set[bytes]] = [set() for _ in builds]
@@ -175,11 +189,35 @@ class IndexEntries:
                 prefix = build.entries_prefix(bucket)
                 for term in sorted(before - terms):
                     batch.append((Space.META, entry := prefix + term + name, None))
-                    self.removals.add(entry, _ENTRY.pack(partition, len(term)))
+                    if remembers:
+                        self.removals.add(entry, _ENTRY.pack(partition, len(term)))
                 for term in sorted(terms - before):
                     batch.append((Space.META, prefix + term + name, _ENTRY.pack(partition, len(term))))
                 batch.append((Space.META, row, sealed(msgspec.msgpack.encode(sorted(terms))) if terms else None))
         return batch
+
+    def without_expired(self, build: Build, bucket: bytes, entries: list[Entry]) -> list[Entry]:
+        """Delete the entries of keys that have expired, so that later queries need not read them, and return the rest.
+
+        Expiry writes nothing, so nothing else removes these entries before their records are collected. If a key is
+        written again, or its TTL was extended at another replica, its new record gets new entries.
+        """
+        now_ms, partitions = self._ports.clock.wall_ms(), self._view.ring.partitions
+        batch: list[WriteOperation] = []
+        expired, size_bytes = set[bytes](), 0
+        for name in dict.fromkeys([name for _, name in entries]):
+            key = storage_key(slot_of_name(canonical_name(bucket, name)) * partitions // SLOTS, bucket, name)
+            body = self._body(key, self._engine.get(Space.DATA, key))
+            record = None if body is None or pending_in(body) is not None else self._record(body)
+            if record is not None and not got(record, 0, now_ms).found:
+                expired.add(name)
+                batch += self._of_indexes([build], key, None, b"", remembers=False)
+            size_bytes += len(body or b"")
+            if size_bytes >= SCAN_CHUNK_BYTES:
+                break
+        if batch:
+            self.write(batch)
+        return [entry for entry in entries if entry[1] not in expired]
 
     def listed(
         self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0

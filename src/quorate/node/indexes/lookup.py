@@ -34,6 +34,8 @@ SPARE_ENTRIES: Final = 16
 """A member lists its expected share of a page, plus this many entries."""
 REMOVALS_LEVEL: Final = 10
 """The feature level from which replicas list the entries that they have recently removed."""
+PRUNED_MAX: Final = 256
+"""The most entries in a listing that also checks whether their keys have expired."""
 BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
 
 
@@ -136,9 +138,14 @@ class Lookup:
             partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
             if question.removed_ms and not self._entries.removals.reaches_back(question.removed_ms):
                 return IndexReply(question.id, Status.NOT_READY)
+            # A page usually needs a further listing because keys have expired. A table's items never do.
+            prunes = question.removed_ms and not build.index.attributes and not self._node.read_only_mode.reason
+            limit = min(question.limit, PRUNED_MAX) if prunes else question.limit
             entries, upto = self._entries.listed(
-                build, question.bucket, set(partitions), question.span, question.limit, question.removed_ms
+                build, question.bucket, set(partitions), question.span, limit, question.removed_ms
             )
+            if prunes:
+                entries = self._entries.without_expired(build, question.bucket, entries)
         except StorageError:
             return IndexReply(question.id, Status.FENCED)
         is_building = build.partitions_done(count) < count

@@ -157,6 +157,20 @@ def test_a_hash_that_is_too_large_to_send_does_not_end_a_query(monkeypatch: pyte
     assert [(key, len(siblings)) for key, (_, siblings) in found] == [(b"large", 0), (b"small", 1)]
 
 
+def test_a_query_removes_the_entries_of_expired_keys_until_they_are_written_again() -> None:
+    cluster = MembershipCluster(3)
+    create(cluster)
+    for number, key in enumerate(KEYS):
+        put(cluster, key, number, "PX", 3_600_000 if number >= 20 else 1_000)
+    cluster.world.run(2_000)
+    before = len(rows(cluster))
+    for _ in range(2):
+        assert query(cluster, "FROM", 0, "LIMIT", 2) == KEYS[20:]
+        assert len(rows(cluster)) < before // 3
+    put(cluster, KEYS[10], 10)
+    assert query(cluster, "FROM", 0, "LIMIT", 2) == [KEYS[10], *KEYS[20:]]
+
+
 def test_a_field_of_a_paged_hash_is_indexed() -> None:
     cluster = MembershipCluster(4, options=NodeOptions(page_fanout=2))
     call(cluster, "HSET", "b:k", "n", 1, *range(200))
