@@ -206,7 +206,7 @@ class Node:
 
     def _mark_receipts(self) -> None:
         try:
-            self.storage.completions.mark()
+            self.storage.completions.save_completeness()
         except StorageError as error:
             self.on_disk_failed(error)
 
@@ -560,7 +560,7 @@ class Node:
             ScanReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
-        has_moves = self.coordinator.claims.awaits_release
+        has_moves = self.coordinator.leases.locks.awaits_release
         stop = OrderlyStop(self.ports, self.view, self.peers, self.load, self.introductions, has_moves)
         self.announce_stop = stop.announce
         self.count: Callable[[str], None] = self.ports.count

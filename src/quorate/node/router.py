@@ -35,12 +35,7 @@ from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import KeyQueues, WaitingRequest
 from quorate.node.crdt.path import MergingPath
 from quorate.node.expiry.operation import ExpiryOperation, ExpiryReply
-from quorate.node.leases.completions import Completions
-from quorate.node.leases.first_region import FirstRegion, FirstRegionSession
-from quorate.node.leases.move_locks import MoveLocks
-from quorate.node.leases.origin_nodes import OriginNodes
-from quorate.node.leases.quorum_lease import Grantor
-from quorate.node.leases.requeue import Requeuer
+from quorate.node.leases.service import Leases
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.view import NodeView
 from quorate.node.peers.peers import NodePeers
@@ -70,16 +65,10 @@ class Router(NodeContext):
         self.queues = KeyQueues(self, self._serve_queued)
         self.lock_table = LockTable(self)
         self.deliveries = Deliveries(ports.number)
-        self.turns = Grantor(self)
-        self.first_turns: dict[bytes, FirstRegionSession] = {}
-        self.completions = Completions(self)
-        self.claims = MoveLocks(self)
-        self.takes = FirstRegion(self)
-        self.origin_nodes = OriginNodes(self)
-        self.requeuer = Requeuer(self)
+        self.leases = Leases(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
-        self._plain = PlainPath(self, self.live_buckets, self.lone_writes, self.requeuer)
+        self._plain = PlainPath(self, self.live_buckets, self.lone_writes, self.leases.requeuer)
         self._merging = MergingPath(self)
         self._consensus = ConsensusPath(self)
         self.coordinator = self._plain

@@ -96,7 +96,7 @@ PURE_MODULES = frozenset(
     }
 )
 """What pure modules may import from outside the project."""
-NODE_MODULES = PURE_MODULES | {"logging"}
+NODE_MODULES = PURE_MODULES | {"contextlib", "logging"}
 """The node may say what it does; a log line changes nothing that it decides."""
 DATA_MODULES = PURE_MODULES | {"contextlib", "copy", "json"}
 PURE_LAYERS = {**dict.fromkeys(NODE, NODE_MODULES), "compat": PURE_MODULES, "data": DATA_MODULES}

@@ -9,6 +9,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from quorate.base.failure import Code
 from quorate.base.limits import (
     CHANGES_MAX,
     CHANGES_PER_MS_MIN,
@@ -111,8 +112,8 @@ NOT_CONTINUED: Final = (
     "this collection has expired, or clients have removed or replaced it, since its first part was written. The key "
     "may hold only some of its members; import the whole collection again to replace it"
 )
-NO_RESETS: Final = "the bucket or the feature level has changed since the key was read"
-"""The error of a `REMOVE_SEEN` on a key that cannot store observed resets. Senders of all releases match this text."""
+NO_RESETS: Final = Code.NO_OBSERVED_RESETS.value
+"""The error of a `REMOVE_SEEN` on a key that cannot store observed resets."""
 KEEP: Final = Change(KEEP_EXPIRY, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 

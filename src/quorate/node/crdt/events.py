@@ -19,7 +19,7 @@ from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_names
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import (
-    Run,
+    Shard,
     effective_resets,
     for_register,
     is_shard,
@@ -73,15 +73,17 @@ class ElementEvent:
         self.merges = not rules.linear
         """True if concurrent writes are possible, so the record must keep shards, observed resets and expired
         epochs."""
-        self.found = found = self._generation()
-        self.marks: dict[Run, ObservedReset] = effective_resets(record.elements, found.since) if found.elements else {}
-        if rules.linear and self.marks:  # These resets predate the conversion of the bucket.
-            found.elements, self.marks = for_register(found.elements, self.marks), {}
+        self.found = found = self._current_epoch()
+        self.resets: dict[Shard, ObservedReset] = (
+            effective_resets(record.elements, found.since) if found.elements else {}
+        )
+        if rules.linear and self.resets:  # These resets predate the conversion of the bucket.
+            found.elements, self.resets = for_register(found.elements, self.resets), {}
         self.since = found.since
         self.expiry_ms = found.expiry_ms
         self.own = found.own
         self.sets_expiry = False
-        self.drops_lifetime = False
+        self.drops_expiry = False
         """True if the key returns to the bucket's `ttl`."""
         self.kept: KeptExpiry = NOTHING_KEPT
         """The TTL that the new string inherits from the value that it replaces."""
@@ -109,7 +111,7 @@ class ElementEvent:
         if not found.lives:
             self.begin_key_epoch()
 
-    def _generation(self) -> KeyEpoch:
+    def _current_epoch(self) -> KeyEpoch:
         record = self._record
         found = key_epoch_of(record, self.now_ms)
         if found.since or not found.lives:
@@ -121,16 +123,16 @@ class ElementEvent:
         heads = expiry_elements(record.elements) if found.elements else ()
         found = current_key_epoch(found.siblings, heads, found.elements, self.now_ms)
         if record.elements and self.merges:
-            found.since = claimed_since(record, found)
+            found.since = _since_of_strings(record, found)
         return found
 
     def begin_key_epoch(self) -> None:
         """Begin a new epoch: the key is empty, so the next write creates it."""
         self.since, self.expiry_ms, self.own, self.sets_expiry = self.time, 0, False, False
 
-    def forget_lifetime(self) -> None:
+    def forget_expiry(self) -> None:
         """Drop the TTL for a new value that replaces the live one within the same epoch."""
-        self.expiry_ms, self.own, self.sets_expiry, self.drops_lifetime = 0, False, False, True
+        self.expiry_ms, self.own, self.sets_expiry, self.drops_expiry = 0, False, False, True
         self.kept = NOTHING_KEPT
 
     def since_after_read_and_reset(self) -> int:
@@ -214,20 +216,20 @@ class ElementEvent:
         if any(element.dot == (self.actor, self.counter + 1) for element in boundaries):
             counter = max(counter, self.counter + 1)
         clock = {**record.clock, self.actor: counter if values else self.counter}
-        marks = self._marks(elements, values) if self.merges else []
+        resets = self._observed_resets(elements, values) if self.merges else []
         if not values and not spared and (string is not None or not lives):
-            return Record(clock, siblings, (*self._claim_of_drain(string), *marks))
+            return Record(clock, siblings, (*self._continued_epoch(string), *resets))
         if lives:
-            lifetime = Expiry(self.since, self.expiry_ms, self.own, bool(expired))
+            expiry = Expiry(self.since, self.expiry_ms, self.own, bool(expired))
         else:
-            lifetime = Expiry(self.time, self.now_ms, False, True)
-        own_lifetime = self._own_lifetime(lives, keeps_from) if values else []
-        latest = [self.element(LATEST, lifetime)]
+            expiry = Expiry(self.time, self.now_ms, False, True)
+        own_expiry = self._own_expiry(lives, keeps_from) if values else []
+        latest = [self.element(LATEST, expiry)]
         if boundaries and expired:
             latest = sorted(latest + boundaries, key=place_of)
-        return Record(clock, siblings, (*latest, *marks, *own_lifetime) + values)  # noqa: RUF005
+        return Record(clock, siblings, (*latest, *resets, *own_expiry) + values)  # noqa: RUF005
 
-    def _claim_of_drain(self, string: Sibling | None) -> Elements:
+    def _continued_epoch(self, string: Sibling | None) -> Elements:
         """The element that continues a counter's epoch after a read-and-reset. It expires with this event, because
         under last-write-wins the string can lose, and its TTL must not outlive it."""
         if string is None or not self.merges or self.since >= self.time:
@@ -386,22 +388,22 @@ class ElementEvent:
         # Other attempts of the same put stay too, because the second round of one may replace the visible one.
         operations = [one.operation for one in found.siblings if one.operation]
         # An expired string beside a live one would share its TTL, and reappear.
-        in_generations = not found.lives or has_names(record.elements) and has_key_epochs(record.elements)  # noqa: RUF021
+        in_epochs = not found.lives or has_names(record.elements) and has_key_epochs(record.elements)  # noqa: RUF021
         siblings = []
         standing = without_losers(record.siblings)
         for one in standing:
             if one.dot in self.removed_strings:
                 continue
             if one.dot in live or one.operation in operations:
-                siblings.append(self._with_lifetime(one))
-            elif one.kind == TOMBSTONE or (in_generations and keeps_from <= one.time < self.since):
+                siblings.append(self._with_expiry(one))
+            elif one.kind == TOMBSTONE or (in_epochs and keeps_from <= one.time < self.since):
                 siblings.append(one)
         # Losers stay only with their winners.
         if len(standing) < len(record.siblings) and len(siblings) == len(standing):
             return sorted(siblings + [one for one in record.siblings if is_loser(one)], key=lambda one: one.dot)
         return siblings
 
-    def _with_lifetime(self, string: Sibling) -> Sibling:
+    def _with_expiry(self, string: Sibling) -> Sibling:
         expiry_ms = self.expiry_ms
         if self.sets_expiry:
             return with_own_expiry(string, expiry_ms, self.now_ms)
@@ -410,7 +412,7 @@ class ElementEvent:
             return with_bucket_expiry(string, expiry_ms)  # The bucket's `ttl` is new, or shorter now.
         return string
 
-    def _own_lifetime(self, lives: bool, keeps_from: int) -> list[Element]:
+    def _own_expiry(self, lives: bool, keeps_from: int) -> list[Element]:
         """The `EXPIRY` elements of the new record. That of the last expired epoch stays, for writers that have not seen
         it."""
         kept: list[Element] = []
@@ -426,7 +428,7 @@ class ElementEvent:
                         ended is None or _expiry_in(ended) < _expiry_in(element)
                     ):
                         ended = element if 0 < _expiry_in(element) <= self.since >> LOGICAL_BITS else ended
-                elif lives and not (self.sets_expiry or self.drops_lifetime) and self.since == self.found.since:
+                elif lives and not (self.sets_expiry or self.drops_expiry) and self.since == self.found.since:
                     kept.append(element)
         if ended is not None:
             kept.append(ended)
@@ -438,7 +440,7 @@ class ElementEvent:
         """True if a string is still live after its elements in the old format have expired."""
         return bool(self.found.siblings) and not self.found.elements and not has_key_epochs(self._record.elements)
 
-    def _marks(self, live: Elements, values: Elements) -> list[Element]:
+    def _observed_resets(self, live: Elements, values: Elements) -> list[Element]:
         elements = self._record.elements
         new = list(self.new_resets)
         if self.cleared:
@@ -457,15 +459,7 @@ def _expiry_in(element: Element) -> int:
     return value.expiry_ms if isinstance(value, Expiry) else value if isinstance(value, int) else 0
 
 
-# Continues a counter's epoch across a read-and-reset, such as GETSET.
-#
-# GETSET writes a plain string, which would normally begin a new epoch of the key. A replica that has not received it
-# keeps counting under the old TTL, and may see that expire. The merge would then hide those increments, although the
-# key always existed here and no client has read them. So the new string gets a `LATEST` element that continues the old
-# epoch (`node.expiry.key_epochs`), and so does each string that replaces it in the same way.
-
-
-def claimed_since(record: Record, found: KeyEpoch) -> int:
+def _since_of_strings(record: Record, found: KeyEpoch) -> int:
     """The HLC time at which the epoch of the plain strings in `found` began."""
     since = found.since
     for element in elements_of(record.elements, LATEST) if found.siblings else ():
@@ -478,14 +472,18 @@ def claimed_since(record: Record, found: KeyEpoch) -> int:
 def since_after_read_and_reset(record: Record, found: KeyEpoch, time: int) -> int:
     """The start of the epoch of a number that replaces `found` at the HLC `time`. For a new epoch, that is `time`.
 
+    A read-and-reset such as GETSET continues the counter's epoch. A replica that has not received it keeps counting
+    under the old TTL, and may see that expire. With a new epoch, the merge would hide those increments, although no
+    client has read them.
+
     The new value must record the original start, because a replica that saw the old TTL expire drops its record of it.
     """
     strings = found.siblings
     is_continued = bool(strings) and found.since < strings[0].time
-    return found.since if is_continued or found.expiry_ms or _may_be_prolonged(record, found) else time
+    return found.since if is_continued or found.expiry_ms or _has_changed_expiry(record, found) else time
 
 
-def _may_be_prolonged(record: Record, found: KeyEpoch) -> bool:
+def _has_changed_expiry(record: Record, found: KeyEpoch) -> bool:
     """True if a command has changed the TTL in this epoch."""
     if any(element.time >= found.since for element in elements_of(record.elements, EXPIRY)):
         return True

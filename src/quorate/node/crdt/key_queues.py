@@ -35,7 +35,7 @@ class WaitingRequest:
         "_node",
         "begun",
         "ends_ms",
-        "has_first_turn",
+        "has_first_region_lease",
         "outcome",
         "reply",
         "request",
@@ -52,7 +52,7 @@ class WaitingRequest:
         self.reply = reply
         self.outcome: Any = ()
         self.begun = False
-        self.has_first_turn = False
+        self.has_first_region_lease = False
         """True if this node holds the key's lease in the first region until the request is answered."""
         self._answered = False
         self._id = 0
@@ -117,11 +117,11 @@ class KeyQueues:
         w: int,
         timeout_ms: int,
         reply: Callable[[Any], None],
-        has_first_turn: bool = False,
+        has_first_region_lease: bool = False,
     ) -> None:
         """Serve the request now, or queue it if an operation is running for its key."""
         one = WaitingRequest(self._node, request, w, timeout_ms, reply)
-        one.has_first_turn = has_first_turn
+        one.has_first_region_lease = has_first_region_lease
         waiting = self.waiting.get(key)
         if waiting is None:
             self.waiting[key] = []

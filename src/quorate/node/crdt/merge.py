@@ -40,7 +40,7 @@ def sync_elements(left: Record, right: Record) -> Elements:
     for element in only_mine:
         twin = only_theirs.pop(place_of(element), None)
         if twin is not None:
-            both = joined_twins(element, twin) or _rewritten_claim(element, twin)
+            both = joined_twins(element, twin) or _rewritten_expiry(element, twin)
             if both is None:
                 # Only a store that was replaced with an old copy reuses a dot. Both replicas must pick the same
                 # version.
@@ -57,7 +57,7 @@ def sync_elements(left: Record, right: Record) -> Elements:
     return theirs if merged == theirs else merged
 
 
-def _rewritten_claim(element: Element, twin: Element) -> Element | None:
+def _rewritten_expiry(element: Element, twin: Element) -> Element | None:
     """Choose between two forms of one TTL element: the one that a bucket conversion has rewritten wins
     (`node.buckets.conversion_rules`). Returns None for other elements."""
     one, other = element.value, twin.value
@@ -66,8 +66,8 @@ def _rewritten_claim(element: Element, twin: Element) -> Element | None:
     return twin if (twin.time, _extent(other)) > (element.time, _extent(one)) else element
 
 
-def _extent(claim: Expiry) -> tuple[bool, int, int, bool, bool]:
-    return (not claim.expiry_ms, claim.expiry_ms, -claim.since, claim.own, claim.keeps_expired)
+def _extent(expiry: Expiry) -> tuple[bool, int, int, bool, bool]:
+    return (not expiry.expiry_ms, expiry.expiry_ms, -expiry.since, expiry.own, expiry.keeps_expired)
 
 
 def differences(mine: Elements, theirs: Elements) -> tuple[list[Element], list[Element]]:

@@ -1,4 +1,4 @@
-"""The messages of writes of counters and collections."""
+"""The messages for writes of counters and collections."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from quorate.dynamo.quorum.requests import PutResult
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerRequest
 
 Edit = tuple[Count, Count, Body]
-"""Start and end of a range in the old bytes, and the bytes that replace it."""
+"""The start and end of a range in the old bytes, and the bytes that replace it."""
 EDITS_MAX: Final = 256
 Edits = Annotated[tuple[Edit, ...], Meta(max_length=EDITS_MAX)]
-"""In ascending order, without overlaps."""
+"""The edits of one record, in ascending order and without overlaps."""
 
 _EDIT_BYTES: Final = 24
 """Maximum encoding overhead of one edit."""
@@ -37,9 +37,9 @@ class PartialWrite(PeerRequest, frozen=True, tag=53):
     edits: Edits
     flags: Small
     previous_digest: Hash
-    """Of the record before the edits."""
+    """The digest of the record before the edits."""
     digest: Hash
-    """Of the record after the edits."""
+    """The digest of the record after the edits."""
 
     def weigh(self) -> int:
         size_bytes = LIGHT_BYTES
@@ -58,7 +58,8 @@ class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
 
 
 class EarlyResult(PeerMessage, frozen=True, tag=74):
-    """The result of a forward, if the receiver stores the write that follows (`node.crdt.early_results`)."""
+    """The result of a forwarded write, valid if the receiver stores the record that follows
+    (`node.crdt.early_results`)."""
 
     id: Count
     write_id: Count

@@ -33,7 +33,7 @@ class OrderedForward(RetryingForward):
         request, others = request_of(put), put.placement.others
         is_fixed = bool(request.changes) and needs_one_coordinator(request)
         super().__init__(node, put, list(others) if is_fixed else node.peers.in_order(others))
-        self._origin_nodes = node.origin_nodes
+        self._origin_nodes = node.leases.origin_nodes
         if put.placement.first_sides:
             self.patience_ms += first_region_ms(node, request, put.placement)
 
@@ -56,7 +56,7 @@ class OrderedPath(Path):
     """The part that the merging and consensus paths share: one replica queues the writes of each key."""
 
     def __init__(self, node: Router) -> None:
-        super().__init__(node, node.live_buckets, node.lone_writes, node.requeuer)
+        super().__init__(node, node.live_buckets, node.lone_writes, node.leases.requeuer)
         self.router: Final = node
 
     def _on_changes_from_client(self, put: Put) -> None:
@@ -64,8 +64,8 @@ class OrderedPath(Path):
         if not request.timeout_ms:
             put.timeout_ms += first_region_ms(node, request, put.placement)
         if takes_data(request.changes):
-            request, reply = node.origin_nodes.open(request, reply, put.timeout_ms)
-        put.request, put.reply = request, node.claims.following_up(request, put.timeout_ms, reply)
+            request, reply = node.leases.origin_nodes.open(request, reply, put.timeout_ms)
+        put.request, put.reply = request, node.leases.locks.following_up(request, put.timeout_ms, reply)
 
     def _is_good_coordinator(self, put: Put) -> bool:
         if not super()._is_good_coordinator(put):
@@ -82,7 +82,7 @@ class OrderedPath(Path):
 
     def _passes_move_locks(self, put: Put, request: PutRequest) -> bool:
         """False if the write takes or releases a move's lock, or conflicts with one. It has then been handled."""
-        locks = self.router.claims
+        locks = self.router.leases.locks
         if locks.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
             return False
         if request.lock_token:
@@ -101,7 +101,7 @@ class MergingPath(OrderedPath):
         if witnesses is not None and not (placement.coordinates and witnesses.may_suffice(node)):
             put.reply(lacks_replica(node, placement))
         elif placement.first_sides and takes_data(request.changes):
-            node.takes.do(put.key, request, put.w, put.timeout_ms, put.reply)
+            node.leases.first_region.do(put.key, request, put.w, put.timeout_ms, put.reply)
         else:
             node.queues.do(put.key, request, put.w, put.timeout_ms, put.reply)
 
@@ -113,7 +113,7 @@ class MergingPath(OrderedPath):
                 failed = self.load.get_failed if isinstance(one.request, GetRequest) else self.load.put_failed
                 one.answer(failed(Failure("unavailable", WITH_CONFLICTS)))
         if writes:
-            ElementOperation(self.router, key, writes, done).start()
+            ElementOperation(self.router, key, writes, done).advance()
         else:
             done(key)
 

@@ -33,7 +33,7 @@ from quorate.node.crdt.elements import EXPIRY
 from quorate.node.requests import PutRequest
 
 NEEDS_REPLICA: Final = (
-    "too few replicas of this key can be reached, and a removal or a lifetime needs them to find the older values"
+    "too few replicas of this key can be reached, and a removal or a TTL needs them to find the older values"
 )
 
 

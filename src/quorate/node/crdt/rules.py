@@ -1,4 +1,4 @@
-"""The `Rules` for a key, from its coordinator's view of the cluster."""
+"""Builds the `Rules` for a write from the bucket's settings and the coordinator's recent contact with replicas."""
 
 from __future__ import annotations
 

@@ -21,11 +21,11 @@ _DECODER = msgspec.msgpack.Decoder(Context)
 
 def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
     """Encode the versions of a string, given the `context` and the `siblings` that the read returned."""
-    marks = tuple([mark for mark in context.marks if mark.name == COUNTER])
+    resets = tuple([observed for observed in context.marks if observed.name == COUNTER])
     context = without_unread_strings(context)
     names = latest_of(tuple(map(name_of_put, siblings)))
     return msgspec.msgpack.encode(
-        Context(context.clock, ended=names, marks=marks, shown=context.shown, since=context.since)
+        Context(context.clock, ended=names, marks=resets, shown=context.shown, since=context.since)
     )
 
 

@@ -39,6 +39,7 @@ from operator import attrgetter
 from struct import Struct
 from typing import Final
 
+from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
@@ -74,23 +75,23 @@ CATCH_UP_MS: Final = 600_000
 """The time allowed for a returning replica to catch up, before resets that it may have missed are dropped for room."""
 CONTEXT_SUMS_MAX: Final = 100
 """A collection with more elements than this has no totals in its context, because they would not fit into a token."""
-_MARK_BYTES: Final = 70
+_RESET_BYTES: Final = 70
 """The size of an observed reset, without the name of its element."""
-_TOO_MANY_MARKS: Final = (
+_TOO_MANY_RESETS: Final = (
     "this write affects too many counters that another node may be increasing, so increments could count twice. Remove "
     "members with HDEL or ZREM, up to 50000 a minute, when all replicas have been reachable for ten minutes; or remove "
     "all keys with `quorate bucket delete`"
 )
 
-Run = tuple[bytes, Actor, int]
+Shard = tuple[bytes, Actor, int]
 """Identifies a counter shard: the element's name, the actor, and the counter of the event that began the shard."""
 
 _name: Final = attrgetter("name")
 _time: Final = attrgetter("time")
-_MARK_NAME: Final = Struct(">QQQ?")
+_RESET_NAME: Final = Struct(">QQQ?")
 
 
-def shard_of(element: Element) -> Run:
+def shard_of(element: Element) -> Shard:
     """The identity of the counter shard or sketch in `element`."""
     value = element.value
     return (
@@ -119,16 +120,16 @@ def observed_resets_in(elements: Elements) -> list[ObservedReset]:
 
 def observed_resets_for(elements: Iterable[Element], reset: bool = True) -> list[ObservedReset]:
     """The observed resets that a write stores for the shards among `elements`; checkpoints if `reset` is False."""
-    marks = []
+    resets = []
     for element in elements:
         amount = _total_in(element)
         if amount is not None:
-            marks.append(
+            resets.append(
                 ObservedReset(
                     element.name, element.actor, shard_of(element)[2], element.counter, element.time, amount, reset
                 )
             )
-    return marks
+    return resets
 
 
 def _total_in(element: Element) -> int | float | None:
@@ -139,23 +140,23 @@ def _total_in(element: Element) -> int | float | None:
     return value.total if type(value) is SumWithReset else amount_in(value)
 
 
-def effective_resets(elements: Elements, since: int) -> dict[Run, ObservedReset]:
+def effective_resets(elements: Elements, since: int) -> dict[Shard, ObservedReset]:
     """The observed reset that readers subtract from each shard. Checkpoints count if they precede `since`, the HLC time
     at which the key's current epoch began."""
-    found: dict[Run, ObservedReset] = {}
-    for mark in observed_resets_in(elements):
-        if mark.reset or mark.time < since:
-            run = (mark.name, mark.actor, mark.run)
-            if run not in found or found[run].counter < mark.counter:
-                found[run] = mark
+    found: dict[Shard, ObservedReset] = {}
+    for observed in observed_resets_in(elements):
+        if observed.reset or observed.time < since:
+            shard = (observed.name, observed.actor, observed.run)
+            if shard not in found or found[shard].counter < observed.counter:
+                found[shard] = observed
     return found
 
 
-def without_reset_increments(elements: Elements, marks: dict[Run, ObservedReset]) -> Elements:
+def without_reset_increments(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elements:
     """`elements`, with each shard reduced to the increments that its observed reset did not see."""
-    if not marks:
+    if not resets:
         return elements
-    names = {run[0] for run in marks} if len(marks) < len(elements) else {element.name for element in elements}
+    names = {shard[0] for shard in resets} if len(resets) < len(elements) else {element.name for element in elements}
     result: list[Element] = []
     at = 0
     for name in sorted(names):
@@ -166,21 +167,23 @@ def without_reset_increments(elements: Elements, marks: dict[Run, ObservedReset]
             element = elements[at]
             at += 1
             amount = _total_in(element)
-            mark = None if amount is None else marks.get(shard_of(element))
-            if amount is None or mark is None:
+            observed = None if amount is None else resets.get(shard_of(element))
+            if amount is None or observed is None:
                 result.append(element)
-            elif mark.counter < element.counter:
-                result.append(Element(name, element.actor, element.counter, element.time, _rest(element, amount, mark)))
+            elif observed.counter < element.counter:
+                result.append(
+                    Element(name, element.actor, element.counter, element.time, _rest(element, amount, observed))
+                )
     result += elements[at:]
     return tuple(result)
 
 
-def for_register(elements: Elements, marks: dict[Run, ObservedReset]) -> Elements:
+def for_register(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elements:
     """Apply the observed resets for a register, which then drops them. The remainder of a shard becomes a plain sum, or
     an earlier context would subtract its part again."""
     left = []
-    for element in without_reset_increments(elements, marks):
-        is_rest = isinstance(element.value, Sum) and shard_of(element) in marks
+    for element in without_reset_increments(elements, resets):
+        is_rest = isinstance(element.value, Sum) and shard_of(element) in resets
         left.append(
             Element(element.name, element.actor, element.counter, element.time, amount_in(element.value))
             if is_rest
@@ -189,13 +192,13 @@ def for_register(elements: Elements, marks: dict[Run, ObservedReset]) -> Element
     return tuple(left)
 
 
-def _rest(element: Element, amount: int | float, mark: ObservedReset) -> Sum | bytes:
+def _rest(element: Element, amount: int | float, observed: ObservedReset) -> Sum | bytes:
     if element.name == HYPERLOGLOG:
-        return sketch_in(element).after_reset(mark.time).encoded()
-    value, rest = element.value, rest_of(amount, mark.amount)
-    if isinstance(value, SumWithReset) and value.reset > mark.counter:
+        return sketch_in(element).after_reset(observed.time).encoded()
+    value, rest = element.value, rest_of(amount, observed.amount)
+    if isinstance(value, SumWithReset) and value.reset > observed.counter:
         return SumWithReset(value.run, value.amount, rest, value.reset)
-    return Sum(mark.run, rest)
+    return Sum(observed.run, rest)
 
 
 def resets_after(
@@ -215,17 +218,17 @@ def resets_after(
     """
     if not before and not new:
         return []
-    adds_marks, new = bool(new), new.copy()
+    adds_resets, new = bool(new), new.copy()
     kept: dict[bytes, Element] = {}
     for element in before:
-        mark = element.value
-        if isinstance(mark, ObservedReset):
-            _keep(kept, element, mark, values, dot[0])
-            if not mark.reset and mark.time < since and _last_time(mark, values) >= since:
+        observed = element.value
+        if isinstance(observed, ObservedReset):
+            _keep(kept, element, observed, values, dot[0])
+            if not observed.reset and observed.time < since and _last_time(observed, values) >= since:
                 # The next checkpoint would replace this one, and bring expired increments back.
-                new.append(ObservedReset(mark.name, mark.actor, mark.run, mark.counter, mark.time, mark.amount, True))
-    for mark in new:
-        _keep(kept, Element(_name_of(mark, mark.reset), dot[0], dot[1], time, mark), mark, values, dot[0])
+                new.append(replace(observed, reset=True))
+    for one in new:
+        _keep(kept, Element(_name_of(one, one.reset), dot[0], dot[1], time, one), one, values, dot[0])
     elements = list(kept.values())
     if in_touch_ms is not None and in_touch_ms >= REPAIR_MS and len(elements) > OLD_RESETS_MAX:
         elements = _without(
@@ -233,8 +236,8 @@ def resets_after(
         )
     if not _fit(elements):
         elements = _with_room(kept, elements, values, time, in_touch_ms)
-        if adds_marks and len(elements) > len(before) and not _fit(elements):
-            raise CallerError(_TOO_MANY_MARKS)
+        if adds_resets and len(elements) > len(before) and not _fit(elements):
+            raise CallerError(_TOO_MANY_RESETS)
     return sorted(elements, key=_name)
 
 
@@ -243,17 +246,17 @@ def may_drop_resets(elements: Elements, written: list[Element], now_ms: int) -> 
 
     `resets_after` then looks up only the writer's own shards, and those whose checkpoints have taken effect.
     """
-    marks = reset_elements(elements)
+    resets = reset_elements(elements)
     old_before = (now_ms - RESETS_KEPT_MS // 2) << LOGICAL_BITS
     # Each checkpoint may add a reset, and each shard a reset and a checkpoint.
-    size_bytes = sum(map(_size_of, marks)) + sum([_MARK_BYTES + len(element.name) for element in written])
-    return 2 * size_bytes > ELEMENTS_BYTES_MAX or any(element.time < old_before for element in marks)
+    size_bytes = sum(map(_size_of, resets)) + sum([_RESET_BYTES + len(element.name) for element in written])
+    return 2 * size_bytes > ELEMENTS_BYTES_MAX or any(element.time < old_before for element in resets)
 
 
 def require_room_for_resets(count: int, name_bytes: int = 0) -> None:
     """Raise `CallerError` if a key cannot hold observed resets for `count` shards. The check reads no pages."""
-    if count * (_MARK_BYTES + name_bytes) > ELEMENTS_BYTES_MAX:
-        raise CallerError(_TOO_MANY_MARKS)
+    if count * (_RESET_BYTES + name_bytes) > ELEMENTS_BYTES_MAX:
+        raise CallerError(_TOO_MANY_RESETS)
 
 
 def with_observed_resets(
@@ -264,23 +267,22 @@ def with_observed_resets(
     `seen` are the observed resets in the put's context. Raises `CallerError` if they do not fit.
     """
     standing = set(kept)
-    new = [mark for mark in seen if mark.reset] + observed_resets_for(
-        [element for element in before if element not in standing]
-    )
+    removed = [element for element in before if element not in standing]
+    new = [one for one in seen if one.reset] + observed_resets_for(removed)
     # Store the context's resets again: another replica may have dropped this node's copy for an equal one, which the
     # put replaces.
     carried = set(seen)
     older = tuple([element for element in reset_elements(before) if element.value not in carried])
-    marks = resets_after(older, new, kept, dot, time, 0, None if PARTIAL in carried else 0)
+    resets = resets_after(older, new, kept, dot, time, 0, None if PARTIAL in carried else 0)
     at = bisect_left(kept, OBSERVED_RESET, key=_name)
-    return kept[:at] + tuple(marks) + kept[at:]
+    return kept[:at] + tuple(resets) + kept[at:]
 
 
 def context_resets_in(elements: Elements) -> tuple[ObservedReset, ...]:
     """The observed resets that a context must carry, because a put with that context replaces the stored ones."""
-    resets = [mark for mark in observed_resets_in(elements) if mark.reset]
+    resets = [observed for observed in observed_resets_in(elements) if observed.reset]
     if len(resets) > CONTEXT_SUMS_MAX:
-        return (*[mark for mark in resets if mark.name == COUNTER], PARTIAL)
+        return (*[observed for observed in resets if observed.name == COUNTER], PARTIAL)
     return tuple(resets)
 
 
@@ -291,7 +293,7 @@ def totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
         is_partial = are_paged(elements) and any(map(_has_paged_sums, elements))
     else:  # Looking at each element would slow down every read.
         # An actor adds only to its latest sketch.
-        last = {mark.actor: mark for mark in observed_resets_for(elements_of(elements, HYPERLOGLOG))}
+        last = {observed.actor: observed for observed in observed_resets_for(elements_of(elements, HYPERLOGLOG))}
         totals = (
             observed_resets_for(elements_of(elements, COUNTER)) + sorted(last.values(), key=_time)[-CONTEXT_SUMS_MAX:]
         )
@@ -328,7 +330,7 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
             return True
     elif len(elements) <= CONTEXT_SUMS_MAX:  # Early releases did not flag the contexts of large collections.
         return False
-    carried = {(mark.name, mark.actor, mark.run) for mark in seen.marks}
+    carried = {(observed.name, observed.actor, observed.run) for observed in seen.marks}
     for element in elements:
         value, known = element.value, end_of_block(seen.clock.get(element.actor, 0))
         if isinstance(value, Sum) and value.run <= known < element.counter and shard_of(element) not in carried:
@@ -354,50 +356,52 @@ def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bo
     sketch has none either, but begins a new epoch."""
     if has_log(element):
         return False
-    claims = expiry_elements(record.elements)
-    if any(isinstance(one.value, Expiry) and one.value.since == element.time for one in claims):
+    expiries = expiry_elements(record.elements)
+    if any(isinstance(one.value, Expiry) and one.value.since == element.time for one in expiries):
         return False
-    return PARTIAL in seen.marks or any(mark.name == HYPERLOGLOG and mark.actor == element.actor for mark in seen.marks)
+    return PARTIAL in seen.marks or any(one.name == HYPERLOGLOG and one.actor == element.actor for one in seen.marks)
 
 
 def outgrows_log(record: Record, seen: Context) -> bool:
     """True if a sketch has grown since the read that returned `seen`, and its log no longer shows by what."""
-    marks = sorted([mark for mark in seen.marks if mark.name == HYPERLOGLOG], key=_time)
-    read = {(mark.name, mark.actor, mark.run): mark for mark in marks}  # The latest entry of a shard wins.
+    carried = sorted([one for one in seen.marks if one.name == HYPERLOGLOG], key=_time)
+    read = {(one.name, one.actor, one.run): one for one in carried}  # The latest entry of a shard wins.
     logged = list(filter(has_log, elements_of(record.elements, HYPERLOGLOG)))
     resets = effective_resets(record.elements, 0) if logged else {}
     for element in logged:
-        sketch, mark, reset = sketch_in(element), read.get(shard_of(element)), resets.get(shard_of(element))
-        if mark is None:
+        sketch, observed, reset = sketch_in(element), read.get(shard_of(element)), resets.get(shard_of(element))
+        if observed is None:
             if reset is None and 0 < sketch.absorbed <= end_of_block(seen.clock.get(element.actor, 0)) < sketch.run:
                 return True  # This sketch began after the read, and has absorbed a sketch that was read.
-        elif (reset is None or reset.counter < mark.counter) and mark.time < sketch.logged_after:
+        elif (reset is None or reset.counter < observed.counter) and observed.time < sketch.logged_after:
             return True
     return False
 
 
-def _name_of(mark: ObservedReset, reset: bool) -> bytes:
-    return OBSERVED_RESET + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), reset)
+def _name_of(observed: ObservedReset, reset: bool) -> bytes:
+    return OBSERVED_RESET + _RESET_NAME.pack(observed.actor, observed.run, xxh3_64_intdigest(observed.name), reset)
 
 
-def _keep(kept: dict[bytes, Element], element: Element, mark: ObservedReset, values: Elements, writer: Actor) -> None:
-    if mark.actor == writer and _last_time(mark, values) < 0:
+def _keep(
+    kept: dict[bytes, Element], element: Element, observed: ObservedReset, values: Elements, writer: Actor
+) -> None:
+    if observed.actor == writer and _last_time(observed, values) < 0:
         return  # The writer's own shard has ended, so no later total of it can arrive.
     rival = kept[element.name].value if element.name in kept else None
-    if not isinstance(rival, ObservedReset) or rival.counter < mark.counter:
+    if not isinstance(rival, ObservedReset) or rival.counter < observed.counter:
         kept[element.name] = element
 
 
-def _last_time(mark: ObservedReset, values: Elements) -> int:
-    """The HLC time of the last increment in the shard that `mark` refers to, or -1 if it is not among `values`."""
-    for element in elements_of(values, mark.name):
-        if is_shard(element) and shard_of(element) == (mark.name, mark.actor, mark.run):
+def _last_time(observed: ObservedReset, values: Elements) -> int:
+    """The HLC time of the last increment in the shard that `observed` refers to, or -1 if it is not among `values`."""
+    for element in elements_of(values, observed.name):
+        if is_shard(element) and shard_of(element) == (observed.name, observed.actor, observed.run):
             return element.time
     return -1
 
 
 def _size_of(element: Element) -> int:
-    return _MARK_BYTES + (len(element.value.name) if isinstance(element.value, ObservedReset) else 0)
+    return _RESET_BYTES + (len(element.value.name) if isinstance(element.value, ObservedReset) else 0)
 
 
 def _age_order(element: Element) -> tuple[int, int]:
@@ -405,41 +409,41 @@ def _age_order(element: Element) -> tuple[int, int]:
     return (element.time, element.value.time if isinstance(element.value, ObservedReset) else 0)
 
 
-def _fit(marks: list[Element]) -> bool:
-    return sum(map(_size_of, marks)) <= ELEMENTS_BYTES_MAX
+def _fit(resets: list[Element]) -> bool:
+    return sum(map(_size_of, resets)) <= ELEMENTS_BYTES_MAX
 
 
-def _spare(marks: list[Element], values: Elements, before: int) -> list[Element]:
+def _spare(resets: list[Element], values: Elements, before: int) -> list[Element]:
     """The observed resets from before the HLC time `before` whose shards are not among `values`, oldest first."""
-    old = [element for element in marks if element.time < before]
+    old = [element for element in resets if element.time < before]
     spare = [
         element for element in old if isinstance(element.value, ObservedReset) and _last_time(element.value, values) < 0
     ]
     return sorted(spare, key=_age_order)
 
 
-def _without(marks: list[Element], dropped: list[Element]) -> list[Element]:
+def _without(resets: list[Element], dropped: list[Element]) -> list[Element]:
     names = {element.name for element in dropped}
-    return [element for element in marks if element.name not in names] if names else marks
+    return [element for element in resets if element.name not in names] if names else resets
 
 
 def _is_superseded(element: Element, by_name: dict[bytes, Element]) -> bool:
     """True for a checkpoint whose shard also has a reset that saw at least as much."""
-    mark = element.value
-    if not isinstance(mark, ObservedReset) or mark.reset:
+    observed = element.value
+    if not isinstance(observed, ObservedReset) or observed.reset:
         return False
-    reset = by_name.get(_name_of(mark, True))
-    return reset is not None and isinstance(reset.value, ObservedReset) and reset.value.counter >= mark.counter
+    reset = by_name.get(_name_of(observed, True))
+    return reset is not None and isinstance(reset.value, ObservedReset) and reset.value.counter >= observed.counter
 
 
 def _with_room(
-    by_name: dict[bytes, Element], marks: list[Element], values: Elements, time: int, in_touch_ms: int | None
+    by_name: dict[bytes, Element], resets: list[Element], values: Elements, time: int, in_touch_ms: int | None
 ) -> list[Element]:
     """Drop expendable observed resets, oldest first, until the others fit or none is expendable."""
-    marks = [element for element in marks if not _is_superseded(element, by_name)]
-    excess_bytes = sum(map(_size_of, marks)) - ELEMENTS_BYTES_MAX
+    resets = [element for element in resets if not _is_superseded(element, by_name)]
+    excess_bytes = sum(map(_size_of, resets)) - ELEMENTS_BYTES_MAX
     dropped: list[Element] = []
-    spare = [] if in_touch_ms is None else _spare(marks, values, time - (DELIVERY_MS << LOGICAL_BITS))
+    spare = [] if in_touch_ms is None else _spare(resets, values, time - (DELIVERY_MS << LOGICAL_BITS))
     if in_touch_ms is not None and in_touch_ms < CATCH_UP_MS:
         spare = [element for element in spare if element.time >= time - (in_touch_ms << LOGICAL_BITS)]
     for element in spare:
@@ -447,4 +451,4 @@ def _with_room(
             break
         excess_bytes -= _size_of(element)
         dropped.append(element)
-    return _without(marks, dropped)
+    return _without(resets, dropped)

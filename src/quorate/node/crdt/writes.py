@@ -134,7 +134,7 @@ class ElementWrite:
         self._elements = event.found.elements
         self._written: dict[bytes, list[Element]] = {}
         """The current versions of each element that this write has changed."""
-        self._resets: list[bytes] = []
+        self._reset_names: list[bytes] = []
         self.changed = False
         """True if there is a new record to store."""
         self.precomputed: list[Outcome] | CallerError | None = None
@@ -168,22 +168,22 @@ class ElementWrite:
         if changes[0].action != CLEAR and not (changes[0].action == REMOVE_SEEN and changes[0].name == read.COUNTER):
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
         if changes[-1].action == KEEP_EXPIRY:
-            return self._apply_keeping_lifetime(changes[:-1])
+            return self._apply_keeping_expiry(changes[:-1])
         before = (dict(self._written), self._elements, self._siblings, self.changed, event.cleared, event.may_spare)
-        lifetime = (event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_lifetime, event.kept)
-        self._growth, self._resets = (0, 0), []
+        expiry = (event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_expiry, event.kept)
+        self._growth, self._reset_names = (0, 0), []
         try:
             outcomes = [self._apply(change) for change in changes]
             self._refuse_growth()
         except CallerError:
             self._shown = None
             self._written, self._elements, self._siblings, self.changed, event.cleared, event.may_spare = before
-            event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_lifetime, event.kept = lifetime
+            event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_expiry, event.kept = expiry
             raise
-        event.reset_names.update(self._resets)
+        event.reset_names.update(self._reset_names)
         return outcomes
 
-    def _apply_keeping_lifetime(self, changes: tuple[Change, ...]) -> list[Outcome]:
+    def _apply_keeping_expiry(self, changes: tuple[Change, ...]) -> list[Outcome]:
         """Apply changes that write a string, and keep the key's TTL. No rollback is needed: a patch or a guard is
         refused before it changes anything."""
         event, kept, edited = self.event, self._expiry_to_keep(), [] if self._string() else self._siblings
@@ -276,7 +276,7 @@ class ElementWrite:
 
     def _counted(self, elements: list[Element]) -> Elements:
         """The versions of one element, without the increments that were reset."""
-        return without_reset_increments(tuple(elements), self.event.marks)
+        return without_reset_increments(tuple(elements), self.event.resets)
 
     def _value(self, elements: list[Element]) -> ElementValue:
         """The value that readers see in the versions of one element, or None if there are none."""
@@ -286,7 +286,7 @@ class ElementWrite:
     def _reset(self, name: bytes, elements: list[Element]) -> None:
         """Replace all versions of the element `name` with `elements`."""
         self._written[name] = elements
-        self._resets.append(name)
+        self._reset_names.append(name)
         self.changed = True
         if not elements:
             self._shown = None
@@ -305,9 +305,9 @@ class ElementWrite:
             if not self._meets(change, elements):
                 return None
         if name == read.EXPIRY and action == ASSIGN:
-            return self._set_lifetime(change.value)
+            return self._set_expiry(change.value)
         if action in (SWAP_EXPIRY, GET_AND_EXPIRE):
-            return self._swap_lifetime(change)
+            return self._swap_expiry(change)
         if action == REMOVE:
             return self._remove(change, elements) if elements else 0
         if action == REMOVE_SEEN:
@@ -331,7 +331,7 @@ class ElementWrite:
         if action == RESCORE:
             return self._rescore(name, elements, change.value)
         if action != ASSIGN:
-            raise CallerError("a claim must be the only change of its request")
+            raise CallerError("a move lock must be the only change of its request")
         self._reset(name, [self.event.element(name, change.value)])
         if not elements:
             return ADDED
@@ -371,16 +371,16 @@ class ElementWrite:
             self._siblings = []
         self._written[name], self._shown, self.changed = [], None, True
 
-    def _set_lifetime(self, expiry_ms: ElementValue) -> int:
+    def _set_expiry(self, expiry_ms: ElementValue) -> int:
         assert isinstance(expiry_ms, int)
         event = self.event
         had_one = event.own or bool(event.expiry_ms)
         event.expiry_ms, event.own, event.sets_expiry = max(0, expiry_ms), expiry_ms >= 0, expiry_ms >= 0
-        event.drops_lifetime = expiry_ms < 0 and event.merges
+        event.drops_expiry = expiry_ms < 0 and event.merges
         self.changed = True
         return CHANGED if had_one else ADDED
 
-    def _swap_lifetime(self, change: Change) -> Outcome:
+    def _swap_expiry(self, change: Change) -> Outcome:
         event = self.event
         found: Outcome = event.expiry_after_write() if self.changed else event.expiry_ms
         if change.action == GET_AND_EXPIRE:
@@ -389,7 +389,7 @@ class ElementWrite:
             if not strings:
                 return None
             found = strings[-1].value
-        self._set_lifetime(change.value)
+        self._set_expiry(change.value)
         return found
 
     def _continue(self, time: int) -> Outcome:
@@ -478,14 +478,14 @@ class ElementWrite:
     def _own_sum(self, elements: list[Element]) -> Element | None:
         """The shard that this actor adds to, if any. A shard that was partly reset, or written as a register, is never
         continued."""
-        marks, merges = self.event.marks, self.event.merges
+        resets, merges = self.event.resets, self.event.merges
         for element in elements:
             value = element.value
             if element.actor != self._actor or read.amount_in(value) is None:
                 continue
             if merges and not (isinstance(value, Sum) and value.run):
                 continue
-            if not (marks and shard_of(element) in marks) and not (type(value) is SumWithReset and value.reset):
+            if not (resets and shard_of(element) in resets) and not (type(value) is SumWithReset and value.reset):
                 return element
         return None
 
@@ -563,7 +563,7 @@ class ElementWrite:
         spares = self._has_expired(read.COUNTER) or (bool(change.name) and self._keeps_expired())
         if spares and len(self._now()) == len(self._at(read.COUNTER)):
             self._take(read.COUNTER)
-            self.event.forget_lifetime()
+            self.event.forget_expiry()
         elif change.name:
             self._clear_for_edit(len(change.value))
         else:
@@ -596,18 +596,18 @@ class ElementWrite:
         gone = [element for element in elements if covers(clock, *element.dot) and element.time >= context.since]
         copies = event.remove_copies(gone)
         kept = [element for element in elements if element not in gone and place_of(element) not in copies]
-        marks = observed_resets_for(gone) + self._marks_of_continued(name, kept, context)
-        if not strings and not gone and not marks:
+        resets = observed_resets_for(gone) + self._resets_of_grown_shards(name, kept, context)
+        if not strings and not gone and not resets:
             self._note_taken(context.ended)
             return 0
-        if not event.merges and (gone or marks):
+        if not event.merges and (gone or resets):
             raise CallerError(NO_RESETS)
-        event.new_resets += marks
+        event.new_resets += resets
         event.taken += map(name_of_put, strings)
-        for mark in marks:
-            run = (name, mark.actor, mark.run)
-            if run not in event.marks or event.marks[run].counter < mark.counter:
-                event.marks[run] = mark
+        for observed in resets:
+            shard = (name, observed.actor, observed.run)
+            if shard not in event.resets or event.resets[shard].counter < observed.counter:
+                event.resets[shard] = observed
         event.remove_strings([one.dot for one in strings])
         self._siblings = [one for one in self._siblings if one not in strings]
         self._written[name] = kept if self._counted(kept) else []
@@ -626,20 +626,22 @@ class ElementWrite:
             event.taken += puts
             self.changed |= bool(puts) and event.names_taken()
 
-    def _marks_of_continued(self, name: bytes, elements: list[Element], context: Context) -> list[ObservedReset]:
+    def _resets_of_grown_shards(self, name: bytes, elements: list[Element], context: Context) -> list[ObservedReset]:
         """Observed resets for the shards among `elements` that have grown since `context` was read."""
-        runs = [shard_of(element) for element in elements if is_shard(element)]
-        marks = []
-        for mark in context.marks:
-            run = (name, mark.actor, mark.run)
-            earlier = self.event.marks.get(run)
-            if run not in runs or (earlier is not None and earlier.counter >= mark.counter):
+        shards = [shard_of(element) for element in elements if is_shard(element)]
+        resets = []
+        for observed in context.marks:
+            shard = (name, observed.actor, observed.run)
+            earlier = self.event.resets.get(shard)
+            if shard not in shards or (earlier is not None and earlier.counter >= observed.counter):
                 continue
-            amount = mark.amount
+            amount = observed.amount
             if earlier is not None and name != read.COUNTER:  # A collection's reader saw the total minus that reset.
                 amount = amount_of(total([amount, earlier.amount]))
-            marks.append(ObservedReset(name, mark.actor, mark.run, mark.counter, mark.time, amount, True))
-        return marks
+            resets.append(
+                ObservedReset(name, observed.actor, observed.run, observed.counter, observed.time, amount, True)
+            )
+        return resets
 
     def _withdraw(self, name: bytes, elements: list[Element], value: ElementValue) -> int:
         if name == read.COUNTER:

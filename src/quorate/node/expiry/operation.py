@@ -70,8 +70,8 @@ class ExpiryOperation:
             node.change_expiry(replace(request, timeout_ms=self._left_ms()), self._reply)
             return
         if node.view.is_near(placement.replicas[0]):
-            self._lease = QuorumLease(node, key, EXPIRE)
-            self._lease.take(self._left_ms(), lambda: self._read(key))
+            self._lease = QuorumLease(node.leases.grantor, key, EXPIRE)
+            self._lease.acquire(self._left_ms(), lambda: self._read(key))
         else:
             ExpiryForward(node, request, placement.replicas, self._reply).start(self._left_ms())
 

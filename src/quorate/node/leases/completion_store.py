@@ -1,4 +1,4 @@
-"""The receipts that this replica keeps (`node.leases.takes`). They are stored, so a restart loses none."""
+"""Stores the completion records of one replica (`node.leases.takes`), so that a restart loses none."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import load_whole, opened, sealed
 
 _PREFIX: Final = b"receipts "
-"""A running number follows."""
+"""The key prefix of the stored rows. A sequence number follows it."""
 _END: Final = b"receipts!"
 _COMPLETE_KEY: Final = b"receipts_complete"
-"""The Unix time since which no receipt is missing."""
+"""The key of the Unix time since which no completion record is missing."""
 _SWEEP_MS: Final = 1_000
 _SWEPT_MAX: Final = 10_000
 
@@ -36,7 +36,8 @@ class _Row(NamedTuple):
 
 
 class CompletionStore:
-    """Empty unless a node has failed, or the members have changed, in the last minutes."""
+    """The recent completion records. There are none unless a node has failed or the members have changed in the last
+    minutes."""
 
     def __init__(self, ports: Ports, commits: CommitQueue) -> None:
         self._ports = ports
@@ -44,12 +45,12 @@ class CompletionStore:
         self._rows: deque[_Row] = deque()
         self._by_key: dict[bytes, deque[_Row]] = {}
         self._size = self._last = 0
-        self._sweeps = self._is_marked = False
+        self._sweeps = self._is_saved = False
         self.complete_since_ms = ports.clock.monotonic_ms()
-        """Earlier receipts may be missing."""
+        """Completion records from before this monotonic time may be missing."""
 
     def load(self, is_new_member: bool) -> None:
-        """At the start of a node. A new member cannot have lost any. Raises `StorageError`."""
+        """Load the records when the node starts. A new member cannot have lost any. Raises `StorageError`."""
         engine, clock = self._ports.engine, self._ports.clock
         complete = found = load_whole(engine, _COMPLETE_KEY)
         if is_new_member and engine.report.fresh:
@@ -64,24 +65,25 @@ class CompletionStore:
         if complete is not None:
             self.complete_since_ms = clock.monotonic_ms() - max(0, clock.wall_ms() - int(complete))
         if found is not None:
-            self._is_marked = complete == found
-            self.mark()
+            self._is_saved = complete == found
+            self.save_completeness()
 
-    def mark(self) -> None:
-        """Store since when no receipt is missing. Raises `StorageError`."""
-        if not self._is_marked:
+    def save_completeness(self) -> None:
+        """Store the time since which no record is missing. Raises `StorageError`."""
+        if not self._is_saved:
             self._ports.engine.write([(Space.META, _COMPLETE_KEY, self._complete_document())])
-            self._is_marked = True
+            self._is_saved = True
 
     def distrust(self) -> None:
-        """The store was set back. Raises `StorageError`."""
+        """Assume that earlier records are missing, because the store was replaced with an old copy. Raises
+        `StorageError`."""
         self.complete_since_ms = self._ports.clock.monotonic_ms()
-        if self._is_marked:
-            self._is_marked = False
-            self.mark()
+        if self._is_saved:
+            self._is_saved = False
+            self.save_completeness()
 
     def add(self, key: bytes, completions: Sequence[CompletionRecord]) -> None:
-        """Written with the batch of this turn. `CommitQueue.wait` must follow."""
+        """Add the records to the current batch of writes. The caller must then call `CommitQueue.wait`."""
         self._last += 1
         self._commits.put_meta(_row_key(self._last), sealed(msgspec.msgpack.encode((key, completions))))
         self._remember(key, completions)
@@ -91,19 +93,20 @@ class CompletionStore:
             self._commits.put_meta(_COMPLETE_KEY, self._complete_document())
 
     def about(self, key: bytes, names: Set[bytes], since_ms: float) -> list[CompletionRecord]:
-        """Those that concern one of `names`, and those that may replace an earlier one."""
+        """The records of `key` since `since_ms` that concern one of `names`, are vague, or may supersede an earlier
+        record."""
         found = []
         for row in reversed(self._by_key.get(key, ())):
             if row.since_ms < since_ms:
                 break
-            for receipt in row.completions:
-                spans = tuple([one for one in receipt.spans if one.name in names])
-                if spans or receipt.attempt or receipt.is_vague:
-                    found.append(replace(receipt, spans=spans))
+            for completion in row.completions:
+                ranges = tuple([one for one in completion.ranges if one.name in names])
+                if ranges or completion.attempt or completion.is_vague:
+                    found.append(replace(completion, ranges=ranges))
         return found
 
     def _remember(self, key: bytes, completions: Sequence[CompletionRecord]) -> None:
-        size = 1 + sum([len(one.spans) for one in completions])
+        size = 1 + sum([len(one.ranges) for one in completions])
         row = _Row(self._last, key, completions, self._ports.clock.monotonic_ms(), size)
         self._rows.append(row)
         self._by_key.setdefault(key, deque()).append(row)

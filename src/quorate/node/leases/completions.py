@@ -1,8 +1,8 @@
-"""Leaves receipts on the replicas of a key, and reads them (`node.leases.takes`)."""
+"""Writes completion records to a majority of a key's replicas, and reads them (`node.leases.takes`)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -13,23 +13,21 @@ from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait
 from quorate.node.context import NodeContext
 from quorate.node.leases.messages import CompletionsAsk, CompletionsReply, CompletionsWrite
-from quorate.node.leases.quorum_lease import are_majorities
+from quorate.node.leases.quorum_lease import Sides, are_majorities
 from quorate.node.leases.takes import CompletionRecord
-
-Sides = Sequence[tuple[int, ...]]
 
 _ASK_MS: Final = 500
 _OK: Final = int(Status.OK)
 _NOT_READY: Final = int(Status.NOT_READY)
-_FENCED: Final = int(Status.FENCED)
+_REFUSED: Final = int(Status.FENCED)
 
 
-class Forgotten(Exception):
-    """Too many replicas may have lost receipts."""
+class RecordsLost(Exception):
+    """Too many replicas may have lost completion records for a read to be complete."""
 
 
 class Completions:
-    """Of one node."""
+    """Sends this node's requests about completion records, and answers those of its peers."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -37,8 +35,8 @@ class Completions:
         dispatch.register({CompletionsWrite: self._on_request, CompletionsAsk: self._on_request})
         dispatch.register({CompletionsReply: dispatch.on_reply})
 
-    async def leave(self, key: bytes, completions: list[CompletionRecord], sides: Sides, timeout_ms: int) -> bool:
-        """True when a majority of each side has stored them."""
+    async def store(self, key: bytes, completions: list[CompletionRecord], sides: Sides, timeout_ms: int) -> bool:
+        """Store the records on a majority of each replica set. Returns False if that fails."""
 
         def are_stored(answers: Answers) -> bool:
             return are_majorities(sides, [member for member, one in answers.items() if one.status == _OK])
@@ -49,31 +47,32 @@ class Completions:
     async def read(
         self, key: bytes, names: list[bytes], since_ms: float, sides: Sides, others: tuple[int, ...]
     ) -> list[CompletionRecord] | None:
-        """All that a majority of a side may have got since then. None: too few have answered. Raises `Forgotten`.
+        """Read every record that a majority of any replica set has stored since `since_ms`.
 
-        `others`: any of these members may have formed a further side.
+        Any of the members `others` may have formed a further set. Returns None if too few answer, and raises
+        `RecordsLost` if too many may have lost records.
         """
         node = self._node
         groups = [(side, majority(len(side))) for side in sides]
         groups.append((others, min([needed for _, needed in groups])))
 
-        def may_hide_a_receipt(is_silent: Callable[[int], bool]) -> bool:
+        def may_hide_a_record(is_silent: Callable[[int], bool]) -> bool:
             return any(sum(map(is_silent, group)) >= needed for group, needed in groups)
 
         def is_complete(answers: Answers) -> bool:
-            return not may_hide_a_receipt(lambda member: member not in answers or answers[member].status != _OK)
+            return not may_hide_a_record(lambda member: member not in answers or answers[member].status != _OK)
 
-        # A replica counts the age from when it gets the question, which is at most this much later.
+        # A replica counts the age from the arrival of the question, which takes at most `way_ms`.
         asked = [*sides, others]
         way_ms = _ASK_MS + node.peers.patience_ms([member for side in asked for member in side])
         age_ms = int(node.ports.clock.monotonic_ms() - since_ms + way_ms)
         question = partial(CompletionsAsk, key=key, names=names, age_ms=age_ms)
         answers = await self._ask(asked, question, _ASK_MS, is_complete)
         if is_complete(answers):
-            return [receipt for one in answers.values() for receipt in one.completions]
+            return [completion for one in answers.values() for completion in one.completions]
         lost = [member for member, one in answers.items() if one.status == _NOT_READY]
-        if may_hide_a_receipt(lambda member: member in lost or member not in node.view.names):
-            raise Forgotten
+        if may_hide_a_record(lambda member: member in lost or member not in node.view.names):
+            raise RecordsLost
         return None
 
     def _ask(
@@ -93,10 +92,10 @@ class Completions:
         number = message.id
 
         def on_stored(argument: None, durable: bool) -> None:
-            reply(CompletionsReply(number, _OK if durable else _FENCED))
+            reply(CompletionsReply(number, _OK if durable else _REFUSED))
 
         if node.read_only_mode.reason or not node.view.serves:
-            reply(CompletionsReply(number, _FENCED))
+            reply(CompletionsReply(number, _REFUSED))
         elif isinstance(message, CompletionsWrite):
             storage.completions.add(message.key, message.completions)
             storage.commits.wait(False, on_stored, None)

@@ -1,21 +1,21 @@
-"""Makes commands that take data exclusive across regions.
+"""Makes commands that take data mutually exclusive across regions.
 
-Each region has its own turns (`node.leases.lease_table`). So pops, GETDEL, drains and moves also take a turn in the
-first region that keeps the key. In another region, the holder reads a majority of the first region's replicas, does the
-command in its own region, and replies when such a majority has the result. Any two holders therefore meet in the first
-region.
+Each region grants its own leases (`node.leases.lease_table`). So pops, GETDEL, read-and-resets and moves also acquire a
+lease in the first region that stores the key. A holder in another region reads a majority of the first region's
+replicas, runs the command in its own region, and replies when such a majority has the result. So each holder sees the
+writes of all earlier ones.
 
 All this happens outside the key's queue, so other writes never wait for another region.
 
-Rejected: a majority in every region (one region that is cut off would stop the others); forwarding the command to the
-first region (it would miss the client's own writes, and take no turn with the appends in the client's region).
+A majority in every region would let one isolated region stop the others. Forwarding the command to the first region
+would miss the client's own writes, and would not exclude appends in the client's region.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
@@ -28,14 +28,16 @@ from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.leases.lease_table import HOLD_MS, TAKE, may_drain
+from quorate.node.leases.completions import Completions
+from quorate.node.leases.lease_table import HOLD_MS, TAKE, may_read_and_reset
 from quorate.node.leases.quorum_lease import (
     ASK_AGAIN_MS,
     OVERTAKEN,
+    Grantor,
     QuorumLease,
     are_majorities,
+    first_region_replicas,
     no_majority_to_take,
-    turn_sides,
 )
 from quorate.node.leases.takes import CompletionRecord
 from quorate.node.membership.regions import shown_region
@@ -43,57 +45,49 @@ from quorate.node.regions.messages import FarWrite
 from quorate.node.requests import PutRequest
 from quorate.storage.commit_queue import no_waiter
 
-if TYPE_CHECKING:
-    from quorate.node.router import Router
-
 OPEN_MS: Final = 100
-"""How long further commands can join a turn."""
+"""How long further commands can join a lease that is held."""
 RETRY_MS: Final = 20
-"""A turn that took longer to get waits this long for pops that have missed. By the next, they would miss again."""
+"""A lease that took longer than this to acquire is kept as long again for pops that found their member gone. Under the
+next lease, their retries would lose again."""
 
 _BUSY: Final = Failure("overloaded", "too many commands are waiting to take from this key", [], 100)
 
 
-def taken(turn: QuorumLease, timeout_ms: int) -> Wait[None]:
-    """Wait until `turn` is held, or cannot be."""
-    return Wait[None](lambda resume: turn.take(timeout_ms, partial(resume, None)))
-
-
 def _distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
-    """The sides of the first region that a write from here does not wait for."""
+    """The first region's replica sets that a write in this region does not wait for."""
     return [side for side in placement.first_sides if side not in (placement.replicas, *placement.sides)]
 
 
 class FirstRegionSession:
-    """One turn on one key, with the read and the write that go with it."""
+    """The use of one `TAKE` lease: it reads the key from the first region at the start, and writes it back at the
+    end."""
 
-    def __init__(self, node: Router, key: bytes, hold_ms: int = HOLD_MS) -> None:
-        self._node = node
+    def __init__(self, region: FirstRegion, key: bytes, hold_ms: int = HOLD_MS) -> None:
+        self.lease = QuorumLease(region.grantor, key, TAKE, hold_ms, first_region_replicas)
+        self._region = region
+        self._node = region.grantor.node
         self._key = key
-        self._turn = QuorumLease(node, key, TAKE, hold_ms)
         self._ends_ms = 0.0
         self.completions: list[CompletionRecord] = []
-        """Of the writes in this turn. The first region gets them before it ends."""
+        """The completion records of this session's writes, which the first region must store before the lease ends."""
         self.is_in_doubt = False
-        """A write in this turn has left a take in doubt."""
+        """True if a write in this session has left a take in doubt."""
 
-    @property
-    def needs_receipts(self) -> bool:
-        return self._turn.needs_receipts
+    def use(self, have_prepares: bool) -> None:
+        """Make this node's writes of the key part of this session. If they `have_prepares`, losing the lease leaves
+        them in doubt."""
+        self.lease.is_in_doubt = have_prepares
+        self._region.sessions[self._key] = self
 
-    def use(self, is_for_takers: bool) -> None:
-        """Writes of the key at this node belong to this turn from now on."""
-        self._turn.is_in_doubt = is_for_takers
-        self._node.first_turns[self._key] = self
-
-    async def take(self, timeout_ms: int) -> Failure | None:
-        """Take the turn, and store here what earlier holders have written."""
-        node, turn = self._node, self._turn
+    async def begin(self, timeout_ms: int) -> Failure | None:
+        """Acquire the lease, and merge what earlier holders have written into this node's record."""
+        node, lease = self._node, self.lease
         self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
         while True:
-            await taken(turn, self._left_ms())
-            if not turn.is_held:
-                return turn.refusal or self.unreachable()
+            await lease.acquired(self._left_ms())
+            if not lease.is_held:
+                return lease.refusal or self.unreachable()
             placement, version = self._placement(), node.view.version
             if not placement.first_sides or placement.first_sides[0] == placement.replicas:
                 return None
@@ -101,44 +95,45 @@ class FirstRegionSession:
             if body is not None and self._keep(body):
                 return None
             if version == node.view.version or self._left_ms() <= 1:
-                turn.release()
+                lease.release()
                 return self.unreachable()
 
     async def end(self, timeout_ms: int) -> bool:
-        """End the turn after a write. False: a later holder may not see the write."""
-        turn = self._turn
-        self._leave_off()
-        if not (await self.store(timeout_ms) and await self._leave() and turn.is_held and turn.meets_present_ring()):
-            turn.release()
+        """Write the key back, and end the lease. Returns False if a later holder may not see the write."""
+        lease = self.lease
+        self._stop_using()
+        self._ends_ms = self._node.ports.clock.monotonic_ms() + timeout_ms
+        is_stored = await self._write_back() and await self._store_completions()
+        if not (is_stored and lease.is_held and lease.meets_present_ring()):
+            lease.release()
             return False
-        turn.is_in_doubt = self.is_in_doubt
-        return await Wait[bool](partial(turn.end, self._left_ms()))
+        lease.is_in_doubt = self.is_in_doubt
+        return await lease.ended(self._left_ms())
 
-    async def store(self, timeout_ms: int) -> bool:
-        """True when the first region has what a majority of this one holds. That needs no turn."""
+    async def _write_back(self) -> bool:
+        """Have the first region store what a majority of this region holds, retrying if the ring changes."""
         ports = self._node.ports
-        self._ends_ms = ports.clock.monotonic_ms() + timeout_ms
-        while (is_stored := await self._store()) is None and self._left_ms() > ASK_AGAIN_MS:
+        while (is_stored := await self._write_back_once()) is None and self._left_ms() > ASK_AGAIN_MS:
             await pause(ports, ASK_AGAIN_MS)
         return bool(is_stored)
 
     def release(self, has_taken: bool = True) -> None:
-        self._leave_off()
-        self._turn.is_in_doubt &= has_taken or self.is_in_doubt
-        self._turn.release()
+        """Give up the lease. That leaves nothing in doubt if no write `has_taken` data or failed."""
+        self._stop_using()
+        self.lease.is_in_doubt &= has_taken or self.is_in_doubt
+        self.lease.release()
 
-    def _leave_off(self) -> None:
-        if self._node.first_turns.get(self._key) is self:
-            del self._node.first_turns[self._key]
+    def _stop_using(self) -> None:
+        if self._region.sessions.get(self._key) is self:
+            del self._region.sessions[self._key]
 
-    async def _leave(self) -> bool:
-        """True when the first region has the receipts."""
-        placement, completions = self._placement(), self._node.completions
-        sides = placement.first_sides or turn_sides(placement)
-        return not self.completions or await completions.leave(self._key, self.completions, sides, self._left_ms())
+    async def _store_completions(self) -> bool:
+        """Return True once the first region has stored the completion records."""
+        sides, records = first_region_replicas(self._placement()), self.completions
+        return not records or await self._region.completions.store(self._key, records, sides, self._left_ms())
 
     async def _read(self, side: tuple[int, ...]) -> bytes | None:
-        """This node's record, merged with those of a majority of `side`. None: too few have answered."""
+        """This node's record merged with those of a majority of `side`, or None if too few have answered."""
         node, own = self._node, self._node.ports.number
         if not self._placement().stores:
             return None
@@ -161,8 +156,8 @@ class FirstRegionSession:
             return False
         return True
 
-    async def _store(self) -> bool | None:
-        """Have the first region store what this one holds. None: the ring has changed meanwhile."""
+    async def _write_back_once(self) -> bool | None:
+        """Make one attempt at `_write_back`. Returns None if the ring has changed in the meantime."""
         node, placement = self._node, self._placement()
         view = node.view
         version, bucket = view.version, view.bucket_of(self._key)
@@ -180,7 +175,8 @@ class FirstRegionSession:
         return True
 
     async def _send(self, side: tuple[int, ...], body: bytes, version: int) -> int:
-        """To the replica that gets all writes from here, because their pages have gone there (`cross_region`)."""
+        """Send `body` to the first usable replica of `side`. It receives all writes from here, so it has their
+        pages."""
         peers = self._node.peers
         for member in sorted(side, key=lambda one: not peers.usable(one)):
             left_ms = self._left_ms()
@@ -190,12 +186,12 @@ class FirstRegionSession:
                 return int(reply.status)
         return Status.FENCED
 
-    def unreachable(self, is_drain: bool = False) -> Failure:
+    def unreachable(self, is_reset: bool = False) -> Failure:
         placement = self._placement()
         side = (placement.first_sides or (placement.replicas,))[0]
         region = self._node.view.region_of.get(side[0])
         where = "" if region is None else f" in {shown_region(region)}"
-        return no_majority_to_take(self._node, side, where, is_drain)
+        return no_majority_to_take(self._node, side, where, is_reset)
 
     def _placement(self) -> Placement:
         return self._node.view.placement_of(self._key)
@@ -205,17 +201,22 @@ class FirstRegionSession:
 
 
 class FirstRegion:
-    """The pops, GETDELs and drains that this node coordinates. Those that wait for the same key share a turn."""
+    """Runs the pops, GETDELs and read-and-resets that need a lease in the first region. Those that wait for one key
+    share a session."""
 
-    def __init__(self, node: Router) -> None:
-        self._node = node
+    def __init__(self, grantor: Grantor, completions: Completions) -> None:
+        self.grantor = grantor
+        self.completions = completions
+        self.sessions: dict[bytes, FirstRegionSession] = {}
+        """The sessions in use, by storage key."""
+        self._node = grantor.node
         self._waiting: dict[bytes, list[WaitingRequest]] = {}
 
     def do(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: Callable[..., None]) -> None:
         self.add(key, WaitingRequest(self._node, request, w, timeout_ms, reply))
 
     def add(self, key: bytes, one: WaitingRequest) -> None:
-        """`one` has written nothing yet."""
+        """Queue a request that has written nothing yet."""
         is_first = key not in self._waiting
         if not is_first and len(self._waiting[key]) >= CHANGES_WAITING_MAX:
             one.answer(self._node.load.put_failed(_BUSY))
@@ -230,28 +231,28 @@ class FirstRegion:
         try:
             while asking := [one for one in self._waiting[key] if not one.answered]:
                 self._waiting[key] = asking.copy()
-                turn, began_ms = FirstRegionSession(self._node, key), clock.monotonic_ms()
-                if failure := await turn.take(self._left_ms(asking)):
+                session, began_ms = FirstRegionSession(self, key), clock.monotonic_ms()
+                if failure := await session.begin(self._left_ms(asking)):
                     for one in asking:
-                        needs_advice = failure.kind == "unavailable" and may_drain(one.request.changes)
-                        refusal = turn.unreachable(is_drain=True) if needs_advice else failure
+                        needs_advice = failure.kind == "unavailable" and may_read_and_reset(one.request.changes)
+                        refusal = session.unreachable(is_reset=True) if needs_advice else failure
                         one.answer(self._node.load.put_failed(refusal))
                 else:
-                    await self._use(key, turn, clock.monotonic_ms() - began_ms >= RETRY_MS)
-        except Exception:  # A bug, which must not hold up later commands.
+                    await self._use(key, session, clock.monotonic_ms() - began_ms >= RETRY_MS)
+        except Exception:  # A bug must not block later commands for this key.
             del self._waiting[key]
             raise
         del self._waiting[key]
 
-    async def _use(self, key: bytes, turn: FirstRegionSession, was_slow: bool) -> None:
+    async def _use(self, key: bytes, session: FirstRegionSession, was_slow: bool) -> None:
         ports = self._node.ports
         closes_ms = ports.clock.monotonic_ms() + OPEN_MS
         written: list[WaitingRequest] = []
-        turn.use(True)
+        session.use(True)
         while True:
             requests, self._waiting[key] = [one for one in self._waiting[key] if not one.answered], []
             await Wait(partial(self._write, key, requests))
-            turn.is_in_doubt |= any(_may_be_in_doubt(one.outcome) for one in requests)
+            session.is_in_doubt |= any(_may_be_in_doubt(one.outcome) for one in requests)
             written += requests
             retry_ends_ms = min(closes_ms, ports.clock.monotonic_ms() + RETRY_MS)
             if not was_slow or not any(one.answered for one in requests):
@@ -261,13 +262,13 @@ class FirstRegion:
             if not self._waiting[key] or ports.clock.monotonic_ms() >= closes_ms:
                 break
         served = [one for one in written if not one.answered]
-        lasted = bool(served) and await turn.end(self._left_ms(served))
-        turn.release(any(isinstance(one.outcome, PutResult) and _has_taken(one.outcome) for one in written))
+        lasted = bool(served) and await session.end(self._left_ms(served))
+        session.release(any(isinstance(one.outcome, PutResult) and _has_taken(one.outcome) for one in written))
         for one in served:
             one.answer(one.outcome if lasted else OVERTAKEN)
 
     def _write(self, key: bytes, requests: list[WaitingRequest], done: Callable[[None], None]) -> None:
-        """Do the requests in this region, and answer those that have taken nothing."""
+        """Run the requests in this region, and answer those that have taken nothing."""
         left = len(requests)
 
         def on_result(one: WaitingRequest, result: PutResult | Failure) -> None:
@@ -281,7 +282,7 @@ class FirstRegion:
         for one in requests:
             one.begun = True
             reply = partial(on_result, one)
-            self._node.queues.do(key, one.request, one.w, self._left_ms([one]), reply, has_first_turn=True)
+            self._node.queues.do(key, one.request, one.w, self._left_ms([one]), reply, has_first_region_lease=True)
         if not requests:
             done(None)
 

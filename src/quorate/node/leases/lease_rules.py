@@ -1,12 +1,12 @@
-"""Which requests of a write depend on its turn (`node.leases.lease_table`), and how they fail without it.
+"""Decides which requests of a write depend on its lease, and how they fail without it.
 
-A write of elements (`element_operation`) serves several requests. It leaves out those that are refused here, and goes
-on with the others:
+One write of elements (`node.crdt.operation`) serves several requests. It drops those that are refused here, and
+continues with the others:
 
-- The key is busy, or its replicas are slow: every request that takes a turn is refused.
-- No majority can be reached: pops, GETDEL, moves, and edits that last-write-wins could drop are refused.
-- A GETSET that turns out to return increments is a drain. It is refused without a majority too. With several regions,
-  it leaves the write, and comes back with a turn in the first region (`first_region`).
+- If the key is busy or its replicas are slow, every request that needs a lease is refused.
+- If no majority is reachable, pops, GETDEL, moves, and edits that last-write-wins could lose are refused.
+- A GETSET that turns out to return increments is a read-and-reset, which also needs a majority. With several regions it
+  leaves the write, and returns with a lease in the first region (`node.leases.first_region`).
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import CLEAR, EXCHANGE, IF_UNCHANGED, LOCK_SOURCE, PATCH, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.leases.lease_table import may_drain, needs_lease, takes_data
+from quorate.node.leases.lease_table import may_read_and_reset, needs_lease, takes_data
 from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease, no_majority_to_take
 from quorate.node.requests import PutRequest
 
 _NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
 
 Refusal = tuple[list[WaitingRequest], Failure]
-"""The requests to leave out, and their reply."""
+"""The requests to drop from a write, and their error."""
 
 
-def refusal_of_turn(node: NodeContext, requests: list[WaitingRequest], failure: Failure) -> Refusal | None:
-    """A majority can be reached, but has not granted the turn."""
+def refusal_without_lease(node: NodeContext, requests: list[WaitingRequest], failure: Failure) -> Refusal | None:
+    """The requests to refuse if a majority is reachable, but has not granted the lease."""
     refused = [one for one in requests if needs_lease(one.request.changes)]
     return (refused, node.load.put_failed(failure)) if refused else None
 
 
-def refusal_of_takes(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
-    """No majority has granted the turn, or answered the read."""
+def takes_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+    """The requests to refuse if no majority has granted the lease or answered the read, because they take data."""
     refused = [one for one in requests if _needs_majority(one.request)]
     if not refused:
         return None
@@ -45,8 +45,8 @@ def refusal_of_takes(node: NodeContext, key: bytes, requests: list[WaitingReques
     return refused, node.load.put_failed(failure)
 
 
-def refusal_of_edits(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
-    """No majority can grant the turn, so a concurrent edit could win by its time."""
+def edits_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+    """The edits to refuse if no majority can grant the lease, because a concurrent edit could win by its timestamp."""
     bucket, peers = node.view.bucket_of(key), node.peers
     refused = [one for one in requests if _edits_string(one.request.changes[0])]
     if not refused or not bucket.last_write_wins:
@@ -55,22 +55,25 @@ def refusal_of_edits(node: NodeContext, key: bytes, requests: list[WaitingReques
     return refused, node.load.put_failed(peers.failure("unavailable", _NO_MAJORITY, missing))
 
 
-def barred_drains(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:
-    """Of the requests that have returned the stored increments, those that lack a majority or a turn."""
+def barred_resets(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:
+    """The requests that would return the stored increments, but lack a majority or a lease in the first region."""
     barred: list[WaitingRequest] = []
     for one in requests:
         changes = one.request.changes
         if type(one.outcome) is not tuple:
             continue
-        if may_drain(changes) and (lacks_majority or (placement.first_sides and not one.has_first_turn)):
+        if may_read_and_reset(changes) and (
+            lacks_majority or (placement.first_sides and not one.has_first_region_lease)
+        ):
             barred.append(one)
         elif changes[0].action in (CLEAR, EXCHANGE, PATCH):
             break  # Later requests see only increments of this write, which no other coordinator can return.
     return barred
 
 
-def end_turn(turn: QuorumLease, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
-    """The write is stored. If its turn has not lasted, the requests that needed it get an unknown outcome."""
+def end_lease(lease: QuorumLease, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
+    """End the lease after the write is stored. If it was lost before, the requests that needed it get an unknown
+    outcome."""
 
     def on_ended(lasted: bool) -> None:
         for one in requests:
@@ -78,7 +81,7 @@ def end_turn(turn: QuorumLease, requests: list[WaitingRequest], timeout_ms: int,
                 one.outcome = OVERTAKEN
         done()
 
-    turn.end(timeout_ms, on_ended)
+    lease.end(timeout_ms, on_ended)
 
 
 def _edits_string(first: Change) -> bool:
@@ -86,6 +89,6 @@ def _edits_string(first: Change) -> bool:
 
 
 def _needs_majority(request: PutRequest) -> bool:
-    """True if it takes data, or puts back a member unless that is there: a stale record would still show it."""
+    """True if `request` takes data, or requeues a member only if that is absent: a stale record would still show it."""
     changes = request.changes
     return takes_data(changes) or changes[0].action == LOCK_SOURCE or (request.is_requeue and needs_lease(changes))

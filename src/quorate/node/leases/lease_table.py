@@ -1,64 +1,68 @@
-"""Turns: short leases on a key of an always-writable bucket, which each replica grants.
+"""The rules of quorum leases, and the table in which a replica keeps those it has granted.
 
-Nodes choose a key's coordinator by their own view of the replicas, so there are two whenever a replica leaves, returns
-or seems slow. A command that builds on the old value therefore takes a turn from a majority of the replicas before it
-reads, and ends it when a majority has its write (`node.leases.quorum_lease`). Two majorities overlap, so the next
-holder reads that write.
+Each node chooses a key's coordinator by its own view of the replicas, so there are two whenever a replica leaves,
+returns or seems slow. A command that depends on the old value therefore acquires a lease from a majority of the
+replicas before it reads, and ends it when a majority has its write (`node.leases.quorum_lease`). Any two majorities
+overlap, so the next holder reads that write. A lease's *mode* decides which other leases it excludes.
 
-A grant expires, because its holder may have died. The holder may also be paused, and write later. Two rules cover that:
+A grant expires, because its holder may have died. But the holder may only be paused, and write later. Two rules fence
+that write:
 
-- Its write must have an HLC time before `Grant.until`, and later holders write after that time. So under
-  last-write-wins, the late write loses to theirs.
-- Its write is acknowledged only if the turn has lasted.
+- It must have an HLC time before `Grant.until`, and later holders write after that time. So it loses to their writes
+  under last-write-wins.
+- It is acknowledged only if the lease was held throughout.
 
-Of requests that were refused, the oldest is next. Otherwise a busy coordinator would keep the key for good.
+The oldest refused request is granted next, or a busy coordinator would keep the key forever.
 
-A command that takes data (a pop, GETDEL, a move) is refused without a turn, because two clients could get the same.
-With several regions it needs a second turn, in the first region (`node.leases.first_region`). So does a *drain*: a
-GETSET whose reply includes increments. Only its coordinator can tell it from other GETSETs, and only after the read.
+A command that *takes* data (a pop, GETDEL or move) fails without a lease, because two clients could get the same data.
+With several regions it also needs a lease in the first region (`node.leases.first_region`). So does a *read-and-reset*:
+a GETSET whose reply includes increments. Only its coordinator can tell it from other GETSETs, after the read.
 
-A turn that expires, or whose write fails, may leave a pop or GETDEL in doubt. Later holders then leave receipts
-(`node.leases.takes`).
+A lease that expires, or whose write fails, may leave a pop or GETDEL in doubt. Later holders then store completion
+records (`node.leases.takes`).
 
-Grants are kept in memory. A node that has restarted grants nothing for `HOLD_MS`.
+Grants are kept in memory, so a restarted node grants nothing for `HOLD_MS`.
 
-Rejected: handing all keys over when a node returns (a paused node does not know that it was away); repeating a write
-that turns out to be concurrent (the other may be acknowledged, and lose by its time).
+Handing all keys over when a node returns would not work, because a paused node does not know that it was away. Nor
+would repeating a write that turns out to be concurrent: the other may be acknowledged, and lose by its time.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from quorate.base.failure import Code
 from quorate.node.crdt.changes import EXCHANGE, LOCK_SOURCE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts, keeps_expiry
 from quorate.node.crdt.elements import EXPIRY, SORTED_SET
 from quorate.node.leases.conditional_writes import is_conditional
 from quorate.node.leases.takes import COMPLETIONS_KEPT_MS
 
 WRITE: Final = 0
-"""For a command that `needs_lease`."""
+"""The mode for a write that `needs_lease`."""
 MOVE: Final = 1
-"""For a claim of RENAME, SMOVE or a …STORE (`node.leases.move_locks`)."""
+"""The mode for the lock of RENAME, SMOVE or a …STORE command (`node.leases.move_locks`)."""
 EXPIRE: Final = 2
-"""For a change of a string's lifetime. It merges with all other writes, but a move would miss it."""
+"""The mode for a change of a string's TTL. Such a change merges with all writes, but a move would miss it."""
 TAKE: Final = 3
-"""In the first of several regions, for a command of any region that takes data."""
+"""The mode in which commands of all regions lease a key in the first region, in order to take data."""
 _RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, EXPIRE), (MOVE,), (TAKE,))
+"""For each mode, the modes that it excludes."""
 
 HOLD_MS: Final = 200
-"""The shortest time for which a grant keeps others out."""
+"""The shortest time for which a grant excludes other holders."""
 NEXT_MS: Final = 60
-"""How long a refused request keeps its place."""
+"""How long a refused request keeps its place in the line."""
 FIRST_REGION_ROUND_TRIPS: Final = 8
-"""Added to the time limit of a command that needs a `TAKE`: three of its own, and those of earlier holders."""
+"""The round trips added to the timeout of a command that needs a `TAKE` lease: three of its own, and those of earlier
+holders."""
 KEPT_MS: Final = 60_000
-"""How long a grant lasts that nothing takes over."""
+"""How long a replica remembers an expired grant that no other request takes over."""
 GRANTS_MAX: Final = 100_000
-LOCK_LAPSED: Final = "another command has taken the key's turn, and nothing was written; repeat the command"
+LOCK_LAPSED: Final = Code.LOCK_EXPIRED.value
 
 
 def needs_lease(changes: tuple[Change, ...]) -> bool:
-    """True if these changes edit the old value, take it or a part of it, have a condition, or set its lifetime."""
+    """True if these changes edit the old value, take all or part of it, have a condition, or set its TTL."""
     first = changes[0]
     if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_expiry(changes):
         return True
@@ -73,53 +77,56 @@ def takes_data(changes: tuple[Change, ...]) -> bool:
     return (first.action == REMOVE and first.value == b"") or (first.action == EXCHANGE and first.value is None)
 
 
-def may_drain(changes: tuple[Change, ...]) -> bool:
-    """True for GETSET and SET with GET. A plain SET begins with a `CLEAR`."""
+def may_read_and_reset(changes: tuple[Change, ...]) -> bool:
+    """True for GETSET and SET with GET, which may return increments. A plain SET begins with a `CLEAR` instead."""
     return changes[0].action == EXCHANGE and changes[0].value is not None
 
 
 def is_of_move(changes: tuple[Change, ...]) -> bool:
-    """True if these changes begin or complete a move at its source. The move's claim holds their turn."""
+    """True if these changes begin or complete a move at its source. They use the lease of the move's lock."""
     return changes[0].action in (LOCK_SOURCE, REMOVE_SEEN) or (adopts(changes) and not changes[1].name)
 
 
 class Grant:
-    """One request for a turn, at one replica."""
+    """One request for a lease at one replica, which has granted or refused it."""
 
-    def __init__(self, member: int, number: int, key: bytes, kind: int, since_ms: int, until: int) -> None:
-        """`since_ms`: when its command began to wait, in Unix time. `until`: an HLC time."""
+    def __init__(self, member: int, number: int, key: bytes, mode: int, since_ms: int, until: int) -> None:
+        """`since_ms` is the Unix time at which the command began to wait. `until` is the latest HLC time of its
+        write."""
         self.member = member
         self.number = number
         self.key = key
-        self.kind = kind
+        self.mode = mode
         self.since_ms = since_ms
         self.until = until
         self.is_target = False
-        """It is for the claim of a target. After its time others go ahead, but only another claim takes it over."""
+        """True for the lease on a move's target. After it expires others may go ahead, but only another move takes it
+        over."""
         self.is_granted = False
         self.ends_ms = 0.0
 
 
 class LeaseTable:
-    """The turns that one replica has granted, and the requests that are next."""
+    """The leases that one replica has granted, and the refused requests that are next in line."""
 
     def __init__(self) -> None:
         self._all: dict[tuple[int, int], Grant] = {}
-        """By member and number, the oldest first."""
+        """All requests by member and number, oldest first."""
         self._by_key: dict[tuple[bytes, int], dict[tuple[int, int], Grant]] = {}
-        """The same, by key and kind."""
+        """The same requests, grouped by key and mode."""
         self._refused: dict[tuple[bytes, int, int], Grant] = {}
-        """The last refused request of each key, kind and member."""
+        """The last refused request for each key, mode and member."""
         self.expired_until = 0
-        """No holder whose grant was taken over writes with a later HLC time."""
+        """The fencing time: no holder whose grant was taken over writes with a later HLC time."""
         self._in_doubt: dict[bytes, float] = {}
-        """Until when each key needs receipts, in the order of their doubts."""
+        """For each key with a take in doubt, until when it needs completion records. The oldest entry is first."""
         self._all_in_doubt_ms = float("-inf")
 
     def grants(self, asked: Grant, hold_ms: float, now_ms: float, round_trip_ms: float = 0.0) -> bool:
-        """Grant the turn for `hold_ms`, or note that `asked` waits. A distant node needs a round trip to ask again."""
+        """Grant the lease for `hold_ms` and return True, or else put `asked` in line. It keeps its place for an extra
+        `round_trip_ms`, which a distant node needs to ask again."""
         self._forget_oldest(now_ms)
-        place = (asked.key, asked.kind, asked.member)
+        place = (asked.key, asked.mode, asked.member)
         if place in self._refused:
             self._remove(self._refused[place])
         name = (asked.member, asked.number)
@@ -129,37 +136,38 @@ class LeaseTable:
         asked.is_granted = not any(one.ends_ms > now_ms and _precedes(one, asked) for one in rivals)
         if asked.is_granted:
             for one in rivals:
-                if one.ends_ms <= now_ms and (asked.kind == MOVE or not one.is_target):
+                if one.ends_ms <= now_ms and (asked.mode == MOVE or not one.is_target):
                     self._take_over(one, now_ms)
         else:
             self._refused[place] = asked
         asked.ends_ms = now_ms + (hold_ms if asked.is_granted else NEXT_MS + round_trip_ms)
         self._all[name] = asked
-        self._by_key.setdefault((asked.key, asked.kind), {})[name] = asked
+        self._by_key.setdefault((asked.key, asked.mode), {})[name] = asked
         return asked.is_granted
 
     def end(self, member: int, number: int, is_in_doubt: bool = False, now_ms: float = 0.0) -> bool:
-        """Returns whether the turn was granted, and has not been taken over."""
+        """End a lease. Returns True if it was granted, and no other request has taken it over."""
         grant = self._all.get((member, number))
         if grant is None:
             return False
         if is_in_doubt:
-            self._doubt(grant, now_ms)
+            self._note_in_doubt(grant, now_ms)
         self._remove(grant)
         return grant.is_granted
 
-    def needs_receipts(self, granted: Grant, now_ms: float) -> bool:
-        """True if an earlier turn may have left a take in doubt. One of the same member may never have ended."""
+    def needs_completions(self, granted: Grant, now_ms: float) -> bool:
+        """True if an earlier lease may have left a take in doubt, such as one of the same member that never ended."""
         if now_ms < max(self._all_in_doubt_ms, self._in_doubt.get(granted.key, now_ms)):
             return True
-        writes = self._by_key.get((granted.key, WRITE)) if granted.kind <= MOVE else None
+        writes = self._by_key.get((granted.key, WRITE)) if granted.mode <= MOVE else None
         return writes is not None and any(one.is_granted and one is not granted for one in writes.values())
 
-    def doubt_all(self, since_ms: float) -> None:
-        """This replica does not know how the turns before `since_ms` have ended."""
+    def suspect_all(self, since_ms: float) -> None:
+        """Assume that any lease before `since_ms` left a take in doubt, because this replica does not know how they
+        ended."""
         self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + COMPLETIONS_KEPT_MS)
 
-    def _doubt(self, grant: Grant, now_ms: float) -> None:
+    def _note_in_doubt(self, grant: Grant, now_ms: float) -> None:
         until_ms = grant.ends_ms + COMPLETIONS_KEPT_MS
         self._in_doubt[grant.key] = max(until_ms, self._in_doubt.pop(grant.key, until_ms))
         oldest = next(iter(self._in_doubt))
@@ -167,15 +175,17 @@ class LeaseTable:
             self._all_in_doubt_ms = max(self._all_in_doubt_ms, self._in_doubt.pop(oldest))
 
     def _rivals(self, asked: Grant) -> list[Grant]:
-        """A coordinator puts its own writes and moves in order. It does not do that for other kinds."""
+        """The requests that conflict with `asked`. A member's writes and moves do not conflict with each other, because
+        it orders them itself."""
         found: list[Grant] = []
-        for kind in _RIVALS[asked.kind]:
-            if others := self._by_key.get((asked.key, kind)):
-                is_ordered = max(kind, asked.kind) <= MOVE
+        for mode in _RIVALS[asked.mode]:
+            if others := self._by_key.get((asked.key, mode)):
+                is_ordered = max(mode, asked.mode) <= MOVE
                 found += [one for one in others.values() if not (is_ordered and one.member == asked.member)]
-        moves = self._by_key.get((asked.key, MOVE)) if asked.kind == WRITE else None
+        moves = self._by_key.get((asked.key, MOVE)) if asked.mode == WRITE else None
         if moves and any(one.is_granted and one.member == asked.member for one in moves.values()):
-            return [one for one in found if one.is_granted]  # The others wait for the move, and it for this write.
+            # Refused requests wait for the move, which waits for this write.
+            return [one for one in found if one.is_granted]
         return found
 
     def _forget_oldest(self, now_ms: float) -> None:
@@ -186,20 +196,20 @@ class LeaseTable:
             self._take_over(oldest, now_ms)
 
     def _take_over(self, grant: Grant, now_ms: float) -> None:
-        if grant.is_granted and grant.kind in (WRITE, TAKE):
-            self._doubt(grant, now_ms)
+        if grant.is_granted and grant.mode in (WRITE, TAKE):
+            self._note_in_doubt(grant, now_ms)
         if grant.is_granted:
             self.expired_until = max(self.expired_until, grant.until)
         self._remove(grant)
 
     def _remove(self, grant: Grant) -> None:
-        name, others = (grant.member, grant.number), self._by_key[grant.key, grant.kind]
+        name, others = (grant.member, grant.number), self._by_key[grant.key, grant.mode]
         del self._all[name], others[name]
         if not others:
-            del self._by_key[grant.key, grant.kind]
+            del self._by_key[grant.key, grant.mode]
         if not grant.is_granted:
-            del self._refused[grant.key, grant.kind, grant.member]
+            del self._refused[grant.key, grant.mode, grant.member]
 
 
 def _precedes(one: Grant, other: Grant) -> bool:
-    return one.is_granted or (one.since_ms, one.member, one.kind) < (other.since_ms, other.member, other.kind)
+    return one.is_granted or (one.since_ms, one.member, one.mode) < (other.since_ms, other.member, other.mode)

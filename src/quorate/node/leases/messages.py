@@ -1,4 +1,4 @@
-"""The messages of leases, and of commands that take data."""
+"""The messages for leases, prepares and completion records."""
 
 from __future__ import annotations
 
@@ -25,71 +25,72 @@ from quorate.storage.element_types import ElementName
 
 
 class LeaseAsk(PeerRequest, frozen=True, tag=220):
-    """Grant a turn on this key for `remaining_ms` (`node.leases.lease_table`)."""
+    """Requests a lease on `key` for `remaining_ms` (`node.leases.lease_table`)."""
 
     key: StorageKey
-    kind: Annotated[int, Meta(ge=0, le=3)]
+    mode: Annotated[int, Meta(ge=0, le=3)]
     since_ms: Count
-    """When the command began to wait, in Unix time."""
+    """The Unix time at which the command began to wait. The oldest refused request is served first."""
     until: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     """The latest HLC time that the sender's write will have."""
     is_target: bool = False
-    """As `node.leases.lease_table.Grant.is_target`."""
+    """True if the lease is for the target of a move (`node.leases.lease_table.Grant.is_target`)."""
 
     checks_key = True
 
 
 class LeaseEnd(PeerMessage, frozen=True, tag=221):
-    """End the turn that the `LeaseAsk` with this `number` asked for. With the id 0, it is not answered."""
+    """Ends the lease that the `LeaseAsk` with the id `number` requested. If `id` is 0, the receiver does not reply."""
 
     id: Count
     number: Count
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     """An HLC time after the sender's write."""
     is_in_doubt: bool = False
-    """A taker may not know whether it has got its data (`node.leases.takes`)."""
+    """True if an origin node may not know whether it received its data (`node.leases.takes`)."""
 
 
 class LeaseReply(PeerReply, frozen=True, tag=222):
-    """OK: the turn is granted, or has lasted. `NOT_READY`: it is granted, but there is no `digest`."""
+    """The status `OK` means that the lease is granted or, after a `LeaseEnd`, was held throughout. `NOT_READY` grants
+    it without a `digest`."""
 
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
     """An HLC time after the writes of all earlier holders."""
     digest: Hash = 0
-    needs_receipts: bool = False
-    """An earlier turn may have left a take in doubt (`node.leases.takes`)."""
+    needs_completions: bool = False
+    """True if an earlier lease may have left a take in doubt (`node.leases.takes`)."""
 
 
 class TakePrepareReply(PeerMessage, frozen=True, tag=229):
     id: Count
-    noted: Annotated[list[OriginNode], Meta(max_length=CHANGES_WAITING_MAX)]
-    """The other requests have ended, and must take nothing."""
+    accepted: Annotated[list[OriginNode], Meta(max_length=CHANGES_WAITING_MAX)]
+    """The requests that may go ahead. The others have ended, and must take nothing."""
 
 
 class TakePrepare(PeerMessage, frozen=True, tag=228):
-    """What the receiver's requests are about to take."""
+    """Reports to an origin node what its requests are about to take, before the coordinator stores the removal."""
 
     id: Count
     takes: Annotated[list[tuple[OriginNode, Outcomes]], Meta(max_length=CHANGES_WAITING_MAX)]
     versions: Annotated[list[Take], Meta(max_length=CHANGES_WAITING_MAX)] = []
-    """One for each of `takes`."""
+    """The versions that each entry of `takes` removes."""
     sides: Annotated[list[ReplicaNumbers], Meta(max_length=8)] = []
-    """The replicas that grant the sender its turns."""
+    """The replica sets that grant the sender its leases."""
 
     replies = (TakePrepareReply,)
 
 
-Completions = Annotated[list[CompletionRecord], Meta(max_length=COMPLETION_RANGES_MAX)]
+CompletionRecords = Annotated[list[CompletionRecord], Meta(max_length=COMPLETION_RANGES_MAX)]
 
 
 class CompletionsReply(PeerReply, frozen=True, tag=232):
-    """`NOT_READY`: some receipts may be missing."""
+    """A replica's completion records. The status `NOT_READY` means that it may have lost some."""
 
-    completions: Completions = []
+    completions: CompletionRecords = []
 
 
 class CompletionsAsk(PeerMessage, frozen=True, tag=231):
-    """Ask for the receipts about these names that have arrived in the last `age_ms`."""
+    """Asks a replica for the completion records about `names` that it received in the last `age_ms`."""
 
     id: Count
     key: StorageKey
@@ -101,11 +102,11 @@ class CompletionsAsk(PeerMessage, frozen=True, tag=231):
 
 
 class CompletionsWrite(PeerMessage, frozen=True, tag=230):
-    """Keep these receipts (`node.leases.takes`)."""
+    """Asks a replica to store these completion records (`node.leases.takes`)."""
 
     id: Count
     key: StorageKey
-    completions: Completions
+    completions: CompletionRecords
 
     replies = (CompletionsReply,)
     checks_key = True

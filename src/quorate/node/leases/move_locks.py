@@ -1,26 +1,27 @@
-"""Lets moves (RENAME, SMOVE) take turns at the coordinator of a key, where no transaction can do that.
+"""Locks the keys of a move (RENAME, SMOVE) at their coordinators, in buckets that have no transactions.
 
-A move claims both its keys, copies the value, removes what it has read, and releases them. Other claims wait meanwhile.
-At the source, so do writes that hand a value to their client, such as GETSET and SPOP, and those that a copy would
-miss: APPEND, and EXPIRE of elements. All other writes go on. A claim also takes the key's turn
-(`node.leases.lease_table`), which holds back other coordinators, and changes of a string's lifetime.
+A move locks both keys, copies the value, removes what it has read, and releases the locks. Other moves wait meanwhile.
+At the source, so do writes that return the value, such as GETSET and SPOP, and those that the copy would miss: APPEND,
+and EXPIRE of a collection. All other writes continue. A lock also holds a lease on its key (`node.leases.lease_table`),
+which excludes other coordinators and changes of a string's TTL.
 
-The source's claim is refused without a turn. Its reply has the clock of a record that includes all earlier takes, and
+The source's lock is refused without a lease. Its reply has the clock of a record that includes all earlier takes, and
 the move must read at least that.
 
-A …STORE into one of its sources claims its key as a target (`data.types.in_place`). Its write names the claim, and is
-refused if that has lapsed. While the write runs, the claim does not lapse.
+A …STORE command into one of its own sources locks its key as a target (`data.types.in_place`). Its write carries the
+lock's token, and is refused if the lock has expired. The lock cannot expire while that write runs.
 
-Claims are kept in memory only. They prevent duplicates; no value's survival depends on them.
+Locks are kept only in memory. They prevent duplicates, and no value's survival depends on them.
 
-A request that has to wait is sent again by the node that it came from. If the coordinator held it, it would seem slow,
-and other nodes would choose another one.
+A request that has to wait is retried by the node that sent it. If the coordinator held it instead, the coordinator
+would seem slow, and other nodes would choose another one.
 
-Rejected: undoing the copy of a move that finds its source gone. Two moves can each undo the other's last copy.
+Undoing the copy of a move that finds its source gone would not work: two moves could each undo the other's last copy.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -45,12 +46,14 @@ from quorate.node.crdt.changes import (
     PATCH,
     RELEASE,
     REMOVE,
+    Change,
     keeps_expiry,
 )
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.sums import require_room_for_resets
-from quorate.node.leases.lease_table import FIRST_REGION_ROUND_TRIPS, LOCK_LAPSED, may_drain, takes_data
-from quorate.node.leases.move_leases import MoveTurns
+from quorate.node.leases.first_region import FirstRegion, FirstRegionSession
+from quorate.node.leases.lease_table import FIRST_REGION_ROUND_TRIPS, LOCK_LAPSED, MOVE, may_read_and_reset, takes_data
+from quorate.node.leases.quorum_lease import QuorumLease, no_majority_to_take
 from quorate.node.pages.layout import ELEMENT_BYTES, is_paged, paged_in
 from quorate.node.pages.puts import as_reset_tree, trees_of
 from quorate.node.pages.reset_trees import require_room_for_trees, trees_in
@@ -59,12 +62,12 @@ from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.versions.contexts import context_of
 
 HOLD_MS: Final = 1_000
-"""How long a claim makes others wait. Its node may have died."""
-TURN_MS: Final = 500
-"""The same for its turn. Other nodes wait for that within the time limit of one request."""
+"""How long a lock makes others wait. The limit exists because its holder may have died."""
+LEASE_MS: Final = 500
+"""How long a lock's lease lasts. Other nodes must be able to wait it out within the timeout of one request."""
 KEPT_MS: Final = 60_000
-"""How long a claim lasts if no request waits for it."""
-CLAIMS_MAX: Final = 10_000
+"""How long a lock lasts if no request waits for it."""
+LOCKS_MAX: Final = 10_000
 ASK_AGAIN_MS: Final = 5
 
 _BUSY: Final = Failure("overloaded", "other clients are moving this key, or too many keys", [], 10)
@@ -75,17 +78,17 @@ _NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
 
 
 def is_lock_request(request: object) -> bool:
-    """True for a claim or a release."""
+    """True if `request` acquires or releases a move lock."""
     if not isinstance(request, PutRequest) or not request.changes:
         return False
     return LOCK_SOURCE <= request.changes[0].action <= RELEASE
 
 
 def needs_one_coordinator(request: PutRequest) -> bool:
-    """True if all nodes send `request` to the first usable replica, even if it is slow.
+    """True if all nodes must send `request` to the first usable replica, even if that is slow.
 
-    Nodes disagree on which replica is slow. Two coordinators would wait for each other's turns, and the write of a
-    store would not find its claim.
+    Nodes disagree on which replica is slow. Two coordinators would wait for each other's leases, and the write of a
+    …STORE command would not find its lock.
     """
     changes = request.changes
     if not changes:
@@ -96,47 +99,87 @@ def needs_one_coordinator(request: PutRequest) -> bool:
 
 
 def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
-    """How much longer `request` may take because it may need a turn in the first region."""
+    """The extra time to allow for `request` because it may need a lease in the first region."""
     changes = request.changes
     if not (
-        placement.first_sides and changes and (takes_data(changes) or may_drain(changes) or is_lock_request(request))
+        placement.first_sides
+        and changes
+        and (takes_data(changes) or may_read_and_reset(changes) or is_lock_request(request))
     ):
         return 0
     return int(FIRST_REGION_ROUND_TRIPS * node.peers.patience_ms(placement.all_replicas))
 
 
 def may_wait(request: PutRequest) -> bool:
-    """True if a claim can make `request`, which has changes, wait."""
+    """True if a move lock can make `request` wait. It must have changes."""
     first = request.changes[0]
     waits = first.action in (LOCK_SOURCE, LOCK_TARGET, EXCHANGE, REMOVE, PATCH) or first.name == EXPIRY
     return waits and request.step is None
 
 
-class _Claim:
-    def __init__(self, token: object, is_source: bool, since_ms: float, turns: MoveTurns) -> None:
-        self.token = token
-        self.is_source = is_source
+class _Lock:
+    """One move's lock on one key, with its leases: one in this region, and for a source one in the first region."""
+
+    def __init__(self, first_region: FirstRegion, key: bytes, change: Change, since_ms: float) -> None:
+        node = first_region.grantor.node
+        self.token: object = change.value
+        self.is_source = change.action == LOCK_SOURCE
         self.since_ms = since_ms
-        self.turns = turns
         self.holds_ms = HOLD_MS
+        # The copy has to reach the other regions before the source is removed (`node.regions.moved_copies`).
+        self._lease_ms = LEASE_MS + int(node.peers.patience_ms(node.view.placement_of(key).all_replicas))
+        self.lease = QuorumLease(first_region.grantor, key, MOVE, self._lease_ms)
+        self.lease.is_target = not self.is_source
+        self._first_region = first_region
+        self._key = key
+        self._session: FirstRegionSession | None = None
+        self._is_released = False
+
+    async def acquire(self, left_ms: Callable[[], int]) -> Failure | None:
+        """Acquire the leases, or return why not. A target is only written, so it can do without a majority."""
+        node, lease = self._first_region.grantor.node, self.lease
+        if self.is_source and node.view.placement_of(self._key).first_sides:
+            session = self._session = FirstRegionSession(self._first_region, self._key, self._lease_ms)
+            refusal = await session.begin(left_ms())
+            if refusal is not None or self._is_released:
+                session.release()
+                return refusal
+            session.use(False)
+        await lease.acquired(left_ms())
+        if lease.is_held or lease.refusal is not None or not self.is_source:
+            return lease.refusal
+        return no_majority_to_take(node, node.view.placement_of(self._key).replicas)
+
+    async def end(self, timeout_ms: int) -> bool:
+        """End the leases after the move. Returns True if they were held throughout."""
+        lasted = await self.lease.ended(timeout_ms)
+        return (self._session is None or await self._session.end(timeout_ms)) and lasted
+
+    def release(self) -> None:
+        self._is_released = True
+        self.lease.release()
+        if self._session is not None:
+            self._session.release()
 
 
 class MoveLocks:
-    """The claims of the keys that this node coordinates."""
+    """The move locks on the keys that this node coordinates."""
 
-    def __init__(self, node: NodeContext) -> None:
-        self._node = node
-        self._claims: dict[bytes, _Claim] = {}
-        """The oldest first."""
+    def __init__(self, first_region: FirstRegion) -> None:
+        self._first_region = first_region
+        self._node = first_region.grantor.node
+        self._locks: dict[bytes, _Lock] = {}
+        """The locks by storage key, oldest first."""
 
     def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
-        """The `reply` for a request with changes, at the node that it comes from."""
+        """Wrap `reply` at the node that sends `request`: it retries while the key is locked, and finds a lock to
+        release."""
         if may_wait(request):
             return self._asking_again(request, timeout_ms, reply)
         return self._releasing_anywhere(request, reply) if request.changes[0].action == RELEASE else reply
 
     def _asking_again(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
-        """A `reply` that repeats the request while it has to wait."""
+        """Wrap `reply` so that the request is repeated while the coordinator tells it to wait."""
         ports = self._node.ports
         ends_ms = ports.clock.monotonic_ms() + timeout_ms
 
@@ -156,7 +199,8 @@ class MoveLocks:
         return on_result
 
     def _releasing_anywhere(self, request: PutRequest, reply: PutReply) -> PutReply:
-        """A `reply` for a release. The key's coordinator may have changed since the claim, whose turn still holds."""
+        """Wrap the `reply` of a release so that all replicas are asked if the lock is not found. The key's coordinator
+        may have changed since it was locked."""
         node, view = self._node, self._node.view
 
         def on_answers(answers: Answers) -> None:
@@ -169,38 +213,39 @@ class MoveLocks:
                 return
             partition, placement = node.place(bucket, request.bucket, request.key)
             key = storage_key(partition, request.bucket, request.key)
-            if key in self._claims and self._claims[key].token == request.changes[0].value:
-                self.intercepts(key, request, bucket.w, TURN_MS, reply)
+            if key in self._locks and self._locks[key].token == request.changes[0].value:
+                self.intercepts(key, request, bucket.w, LEASE_MS, reply)
             else:
-                release = partial(ForwardPut, remaining_ms=TURN_MS, ring_version=view.version, request=request)
-                ask(node.peers, placement.others, release, TURN_MS, on_answers)
+                release = partial(ForwardPut, remaining_ms=LEASE_MS, ring_version=view.version, request=request)
+                ask(node.peers, placement.others, release, LEASE_MS, on_answers)
 
         return on_result
 
-    def needs_receipts(self, key: bytes) -> bool:
-        """For the removal of a move. Without its claim, this node cannot tell."""
-        lock_token = self._claims.get(key)
-        return lock_token is None or not lock_token.turns.own.is_held or lock_token.turns.own.needs_receipts
+    def needs_completions(self, key: bytes) -> bool:
+        """True if a move's removal must store a completion record. Without the lock, this node has to assume so."""
+        lock = self._locks.get(key)
+        return lock is None or not lock.lease.is_held or lock.lease.needs_completions
 
     def awaits_release(self) -> bool:
-        newest = next(reversed(self._claims.values()), None)
+        newest = next(reversed(self._locks.values()), None)
         return newest is not None and self._node.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
 
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
-        """True if `request`, which has changes, is answered here."""
-        change, lock_token = request.changes[0], self._claims.get(key)
-        is_held = lock_token is not None and is_lock_request(request) and lock_token.token == change.value
+        """Handle `request` if it concerns a lock or must wait for one. Returns False if the caller should write it as
+        usual."""
+        change, lock = request.changes[0], self._locks.get(key)
+        is_held = lock is not None and is_lock_request(request) and lock.token == change.value
         if change.action == RELEASE:
             if is_held:
-                run(self._claims.pop(key).turns.end(timeout_ms), lambda lasted: reply(_YES if lasted else _NO))
+                run(self._locks.pop(key).end(timeout_ms), lambda lasted: reply(_YES if lasted else _NO))
             else:
                 reply(_NO)
             return True
-        if request.lock_token and (lock_token is None or lock_token.token != request.lock_token):
+        if request.lock_token and (lock is None or lock.token != request.lock_token):
             reply(_LAPSED)
             return True
-        if lock_token is not None and not is_held and _conflicts(request, lock_token):
-            if self._node.ports.clock.monotonic_ms() < lock_token.since_ms + lock_token.holds_ms:
+        if lock is not None and not is_held and _conflicts(request, lock):
+            if self._node.ports.clock.monotonic_ms() < lock.since_ms + lock.holds_ms:
                 reply(_WAIT)
                 return True
             self._drop(key)
@@ -210,62 +255,61 @@ class MoveLocks:
         return True
 
     def holding(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
-        """The `reply` for a write that names the key's claim. Other claims wait for it, and then for the release."""
-        lock_token, clock = self._claims[key], self._node.ports.clock
+        """Keep the key's lock from expiring during a write that carries its token. Returns the `reply` for that
+        write."""
+        lock, clock = self._locks[key], self._node.ports.clock
 
         def on_result(result: PutResult | Failure) -> None:
-            lock_token.holds_ms = int(clock.monotonic_ms() - lock_token.since_ms) + HOLD_MS
+            lock.holds_ms = int(clock.monotonic_ms() - lock.since_ms) + HOLD_MS
             reply(result)
 
-        lock_token.holds_ms = int(clock.monotonic_ms() - lock_token.since_ms) + timeout_ms
+        lock.holds_ms = int(clock.monotonic_ms() - lock.since_ms) + timeout_ms
         return on_result
 
     def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
         node, change = self._node, request.changes[0]
         now_ms = node.ports.clock.monotonic_ms()
-        oldest = next(iter(self._claims), None)
-        if oldest is not None and oldest != key and self._claims[oldest].since_ms + KEPT_MS < now_ms:
+        oldest = next(iter(self._locks), None)
+        if oldest is not None and oldest != key and self._locks[oldest].since_ms + KEPT_MS < now_ms:
             self._drop(oldest)
-        if len(self._claims) >= CLAIMS_MAX:
+        if len(self._locks) >= LOCKS_MAX:
             reply(_BUSY)
             return
         if change.action == LOCK_SOURCE and (refusal := self._cannot_be_removed(key)):
             reply(refusal)
             return
-        self._drop(key)  # An earlier attempt of the same move.
-        far_ms = int(node.peers.patience_ms(node.view.placement_of(key).all_replicas))  # For `moved_copies`.
-        turns = MoveTurns(node, key, TURN_MS + far_ms)
-        lock_token = _Claim(change.value, change.action == LOCK_SOURCE, now_ms, turns)
-        self._claims[key] = lock_token
+        self._drop(key)  # Replace the lock of an earlier attempt.
+        lock = self._locks[key] = _Lock(self._first_region, key, change, now_ms)
         behind = PutRequest(request.bucket, request.key, changes=(change,))
 
         def left_ms() -> int:
             return max(1, int(now_ms + timeout_ms - node.ports.clock.monotonic_ms()))
 
-        def on_turns(refusal: Failure | None) -> None:
-            if self._claims.get(key) is not lock_token:
+        def on_acquired(refusal: Failure | None) -> None:
+            if self._locks.get(key) is not lock:
                 reply(_BUSY)
             elif refusal is not None:
                 self._drop(key)
                 reply(refusal)
-            elif result := self._granted(key, lock_token):
+            elif result := self._granted(key, lock):
                 reply(result)
             else:
                 node.queues.do(key, behind, w, left_ms(), reply)
 
         if not node.view.bucket_of(key).serialised:
-            lock_token.holds_ms += first_region_ms(node, request, node.view.placement_of(key))
-            run(lock_token.turns.take(lock_token.is_source, left_ms), on_turns)
+            lock.holds_ms += first_region_ms(node, request, node.view.placement_of(key))
+            run(lock.acquire(left_ms), on_acquired)
         else:
-            on_turns(None)
+            on_acquired(None)
 
-    def _granted(self, key: bytes, lock_token: _Claim) -> PutResult | None:
-        """The reply to a claim. None: it has to read the replicas, or wait for a write that may take the value."""
-        if lock_token.is_source and key in self._node.queues.waiting:
+    def _granted(self, key: bytes, lock: _Lock) -> PutResult | None:
+        """The reply to a lock request, or None if it must first read the replicas or wait for a write that may take the
+        value."""
+        if lock.is_source and key in self._node.queues.waiting:
             return None
-        if not (lock_token.is_source and lock_token.turns.own.is_held):
+        if not (lock.is_source and lock.lease.is_held):
             return _YES
-        agreed = lock_token.turns.own.agreed_digest(1)
+        agreed = lock.lease.agreed_digest(1)
         try:
             record, _, digest = self._node.storage.records.previous(key)
         except StorageError:
@@ -274,33 +318,34 @@ class MoveLocks:
         return PutResult(context_of(record), 0, (1,)) if is_agreed else None
 
     def _drop(self, key: bytes) -> None:
-        if key in self._claims:
-            self._claims.pop(key).turns.release()
+        if key in self._locks:
+            self._locks.pop(key).release()
 
     def _cannot_be_removed(self, key: bytes) -> Failure | None:
-        """A reset is refused if its marks do not fit (`node.crdt.sums`). A move must learn that before it copies."""
+        """The error if removing the key would need too many observed resets (`node.crdt.sums`). A move must learn that
+        before it copies."""
         storage = self._node.storage
         try:
             record, marker, _ = storage.records.previous(key)
             if record is not None and is_paged(record):
                 actor = storage.new_versions.actor_of(record, marker)[0]
-                as_marks = as_reset_tree(record, [], actor)
+                as_resets = as_reset_tree(record, [], actor)
                 held = len(trees_in(record.elements))
-                require_room_for_trees(held, held + len(as_marks))
-                for top in [top for top in trees_of(record) if top not in as_marks]:
+                require_room_for_trees(held, held + len(as_resets))
+                for top in [top for top in trees_of(record) if top not in as_resets]:
                     paged = paged_in(top)
                     require_room_for_resets(foreign_sums(top, actor), paged.size_bytes // paged.count - ELEMENT_BYTES)
         except CallerError as error:
             return Failure("caller", str(error))
         except StorageError:
-            pass  # The move reads other replicas.
+            pass  # The move will read other replicas.
         return None
 
 
-def _conflicts(request: PutRequest, lock_token: _Claim) -> bool:
-    return is_lock_request(request) or (lock_token.is_source and may_wait(request) and not _is_repeat(request))
+def _conflicts(request: PutRequest, lock: _Lock) -> bool:
+    return is_lock_request(request) or (lock.is_source and may_wait(request) and not _is_repeat(request))
 
 
 def _is_repeat(request: PutRequest) -> bool:
-    """True if an earlier attempt may have been applied. Asking again would make it a new write."""
+    """True if an earlier attempt may have been applied. A retry after a wait would count as a new write."""
     return request.repeated or (request.delivery is not None and request.delivery.attempt > 0)

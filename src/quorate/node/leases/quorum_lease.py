@@ -1,41 +1,45 @@
-"""Takes, grants and ends turns (`node.leases.lease_table`).
+"""The quorum lease: `QuorumLease` acquires and ends it, and a `Grantor` on each replica grants it.
 
-The replies to a request for a turn carry the replicas' digests. If they agree, the holder needs no read, so a turn
-usually costs no round trip. A turn that ends in time has lasted. Otherwise the replicas are asked whether it has.
+Writes, moves, changes of a TTL and takes across regions all use this one lease, with different modes and replicas.
+`node.leases.lease_table` explains its guarantees.
 
-Without a majority there is no turn, and the caller decides whether to go on.
+Grants carry the replicas' digests. If those agree, the holder needs no read, so a lease usually adds no round trip. A
+lease that ends before it expires was held throughout. Otherwise the holder asks the replicas whether it was.
+
+Without a majority there is no lease, and the caller decides whether to continue.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
-from typing import TYPE_CHECKING, ClassVar, Final
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import ClassVar, Final
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
+from quorate.base.steps import Wait
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import NO_PREVIOUS, Status
+from quorate.node.context import NodeContext
 from quorate.node.leases.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, LeaseTable
 from quorate.node.leases.messages import LeaseAsk, LeaseEnd, LeaseReply
 from quorate.node.retries.deduplication import attempts_in_doubt, siblings_in
 
-if TYPE_CHECKING:
-    from quorate.node.router import Router
-
 HOLD_MAX_MS: Final = 5_000
 ROUND_TRIPS: Final = 4
-"""That a grant allows for, beyond `HOLD_MS`."""
+"""The number of round trips that a lease lasts in addition to `HOLD_MS`."""
 ASK_AGAIN_MS: Final = 5
 REFUSED_WAIT_MS: Final = 20
-"""How long the other replicas have to answer after one has refused."""
+"""How long to wait for the other replicas after one has refused the lease."""
 SILENT_ROUNDS_MAX: Final = 2
-"""Then a write with w=1 goes on without a turn. One round can pass in a pause of this node."""
+"""After this many unanswered rounds, a write with w=1 continues without a lease. One round can pass while this node is
+paused."""
 CONNECTING_MS: Final = 600
-"""A node that has restarted waits this long for its peers before it does without a turn."""
+"""A restarted node waits this long for its peers before it continues without a lease."""
 
 _BUSY: Final = Failure("overloaded", "another node is writing or moving this key, and nothing was written", [], 10)
 _TOO_SLOW: Final = Failure("unavailable", "too few replicas of this key answered in time, and nothing was written")
@@ -46,7 +50,7 @@ _NOT_TAKEN: Final = (
     "two clients could take the same data. Nothing was taken: try again later, or read the data and remove it with "
     "DEL, SREM or ZREM"
 )
-_NOT_DRAINED: Final = (
+_NOT_RESET: Final = (
     "two clients could count the same increments. Nothing was written: try again later, or reset the counter with "
     "SET, which needs no majority"
 )
@@ -55,47 +59,60 @@ _OK: Final = int(Status.OK)
 _NOT_READY: Final = int(Status.NOT_READY)
 _OUTBID: Final = int(Status.OUTBID)
 _STALE_RING: Final = int(Status.STALE_RING)
-_FENCED: Final = int(Status.FENCED)
+_REFUSED: Final = int(Status.FENCED)
 
 
-def no_majority_to_take(node: Router, replicas: tuple[int, ...], where: str = "", is_drain: bool = False) -> Failure:
-    text = f"this command needs a majority of the key's replicas{where}, or {_NOT_DRAINED if is_drain else _NOT_TAKEN}"
+Sides = Sequence[tuple[int, ...]]
+"""Replica sets that must each contribute a majority. There are two while the members change."""
+
+
+def no_majority_to_take(
+    node: NodeContext, replicas: tuple[int, ...], where: str = "", is_reset: bool = False
+) -> Failure:
+    """The error for a take or a read-and-reset that cannot reach a majority of `replicas`."""
+    text = f"this command needs a majority of the key's replicas{where}, or {_NOT_RESET if is_reset else _NOT_TAKEN}"
     return node.peers.failure("unavailable", text, [one for one in replicas if not node.peers.usable(one)])
 
 
 def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -> bool:
-    """True if `members` include a majority of each side."""
+    """True if `members` include a majority of each replica set."""
     for side in sides:  # noqa: SIM110 - a generator is slower
         if len([member for member in side if member in members]) < majority(len(side)):
             return False
     return True
 
 
-def turn_sides(placement: Placement) -> tuple[tuple[int, ...], ...]:
-    """Who grants the turns of this region. Each ring shares a side with the next, so their majorities overlap."""
+def region_replicas(placement: Placement) -> Sides:
+    """The replica sets that grant this region's leases. Each ring shares a set with the next, so their majorities
+    overlap."""
     return placement.sides if placement.sides and not placement.hands_over else (placement.replicas,)
 
 
-def take_sides(placement: Placement) -> list[tuple[int, ...]]:
-    """Who grants the turns of a command that takes data: this region, and the first."""
-    return [*turn_sides(placement), *placement.first_sides]
+def first_region_replicas(placement: Placement) -> Sides:
+    """The replica sets that grant `TAKE` leases: those of the first region that stores the key."""
+    return placement.first_sides or region_replicas(placement)
+
+
+def take_replicas(placement: Placement) -> list[tuple[int, ...]]:
+    """The replica sets that grant the leases of a command that takes data: those of this region and of the first."""
+    return [*region_replicas(placement), *placement.first_sides]
 
 
 class Grantor:
-    """This node as a replica."""
+    """Grants and ends leases on the keys that this node replicates."""
 
-    def __init__(self, node: Router) -> None:
-        self._node = node
+    def __init__(self, node: NodeContext) -> None:
+        self.node = node
         self._table = LeaseTable()
         is_new = node.storage.epochs.is_first_start
         self.restarted_ms = float("-inf") if is_new else node.ports.clock.monotonic_ms()
-        self._table.doubt_all(self.restarted_ms)
+        self._table.suspect_all(self.restarted_ms)
         self._moved_version = 0
         dispatch = node.peers.dispatch
         dispatch.register({LeaseAsk: self._on_ask, LeaseEnd: self._on_end, LeaseReply: dispatch.on_reply})
 
     def _on_ask(self, member: int, message: LeaseAsk, age_ms: float) -> None:
-        node = self._node
+        node = self.node
         if message.remaining_ms <= age_ms:
             node.ports.count("expired_requests_dropped")
         elif message.ring_version == node.view.version:
@@ -104,15 +121,15 @@ class Grantor:
             node.peers.send(member, LeaseReply(message.id, _STALE_RING))
 
     def answer(self, member: int, message: LeaseAsk) -> LeaseReply:
-        node, key, number = self._node, message.key, message.id
+        node, key, number = self.node, message.key, message.id
         if node.read_only_mode.reason or not node.view.serves:
-            return LeaseReply(number, _FENCED)
+            return LeaseReply(number, _REFUSED)
         if (key[0] << 8 | key[1]) in node.bootstrap.held_back:
-            return LeaseReply(number, _FENCED)  # It would refuse the write.
+            return LeaseReply(number, _REFUSED)  # This replica would refuse the write.
         asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
         node.storage.hybrid_clock.observe(asked_time, node.ports.clock.wall_ms())
         now_ms = node.ports.clock.monotonic_ms()
-        asked = Grant(member, number, key, message.kind, message.since_ms, message.until)
+        asked = Grant(member, number, key, message.mode, message.since_ms, message.until)
         asked.is_target = message.is_target
         may_have_granted = now_ms < self.restarted_ms + HOLD_MS and bool(node.view.other_numbers)
         round_trip_ms = node.peers.patience_ms((member,))
@@ -122,23 +139,24 @@ class Grantor:
         digest = self.digest_of(key)
         if digest == NO_PREVIOUS:
             return LeaseReply(number, _NOT_READY, time, 0, True)
-        return LeaseReply(number, _OK, time, digest, self._needs_receipts(asked, now_ms))
+        return LeaseReply(number, _OK, time, digest, self._needs_completions(asked, now_ms))
 
-    def _needs_receipts(self, granted: Grant, now_ms: float) -> bool:
-        """A replica that has been refilled, or is new, knows nothing of earlier turns."""
-        node = self._node
-        self._table.doubt_all(node.bootstrap.refilled_ms)
+    def _needs_completions(self, granted: Grant, now_ms: float) -> bool:
+        """True if the holder must store completion records. A new or restored replica knows nothing of earlier
+        leases."""
+        node = self.node
+        self._table.suspect_all(node.bootstrap.refilled_ms)
         if self._moved_version != node.view.moved_version:
             self._moved_version = node.view.moved_version
-            self._table.doubt_all(now_ms)
-        return self._table.needs_receipts(granted, now_ms)
+            self._table.suspect_all(now_ms)
+        return self._table.needs_completions(granted, now_ms)
 
     def digest_of(self, key: bytes) -> int:
-        """`NO_PREVIOUS`: this node's record does not count for a read."""
-        if self._node.bootstrap.may_lack_writes(key):
+        """The digest of this node's record, or `NO_PREVIOUS` if that record cannot count towards a read quorum."""
+        if self.node.bootstrap.may_lack_writes(key):
             return NO_PREVIOUS
         try:
-            stored = self._node.storage.records.read_written(key)
+            stored = self.node.storage.records.read_written(key)
         except StorageError:
             return NO_PREVIOUS
         if stored is None:
@@ -148,62 +166,76 @@ class Grantor:
     def _on_end(self, member: int, message: LeaseEnd, age_ms: float) -> None:
         reply = self.end(member, message)
         if message.id:
-            self._node.peers.send(member, reply)
+            self.node.peers.send(member, reply)
 
     def end(self, member: int, message: LeaseEnd) -> LeaseReply:
-        node = self._node
+        node = self.node
         node.storage.hybrid_clock.observe(message.time, node.ports.clock.wall_ms())
         lasted = self._table.end(member, message.number, message.is_in_doubt, node.ports.clock.monotonic_ms())
         return LeaseReply(message.id, _OK if lasted else _OUTBID)
 
 
 class QuorumLease:
-    """One turn on one key, at the node that needs it."""
+    """A lease on one key, at the node that holds or requests it.
+
+    `mode` decides which other leases it excludes. A majority of each replica set must grant it. `replicas` returns
+    those sets, and is called for each round because the ring may change.
+    """
 
     reply_kinds: ClassVar[tuple[type, ...]] = (LeaseReply,)
 
-    def __init__(self, node: Router, key: bytes, kind: int, hold_ms: int = HOLD_MS) -> None:
+    def __init__(
+        self,
+        grantor: Grantor,
+        key: bytes,
+        mode: int,
+        hold_ms: int = HOLD_MS,
+        replicas: Callable[[Placement], Sides] = region_replicas,
+    ) -> None:
+        self._grantor = grantor
+        self._node = node = grantor.node
         self.is_held = False
         self.refusal: Failure | None = None
-        """Why it is not held; None: no majority can be reached."""
-        self.needs_receipts = False
-        """An earlier turn may have left a take in doubt (`node.leases.takes`)."""
+        """Why the lease is not held. It is None if no majority is reachable."""
+        self.needs_completions = False
+        """True if an earlier lease may have left a take in doubt (`node.leases.takes`)."""
         self.is_in_doubt = False
-        """This one may, if it ends now."""
+        """True if ending this lease now may leave a take in doubt."""
         self.is_target = False
-        """As `Grant.is_target`."""
-        self._node = node
+        """True if the lease is for the target of a move (`Grant.is_target`)."""
         self._key = key
-        self._kind = kind
+        self._mode = mode
+        self._replicas = replicas
         self._least_ms = hold_ms
         self._since_ms = node.ports.clock.wall_ms()
         self._done: Callable[[], None] | None = None
-        """Set while a caller waits."""
+        """The callback of the caller that waits for the lease to be acquired or ended."""
         self._is_ending = False
-        self._is_spoilt = False
+        self._is_invalid = False
         self._insists = False
-        """Replicas were too slow, and the write cannot do without them."""
+        """True after replicas were too slow for a write that needs them anyway."""
         self._ends_ms = self._asked_ms = 0.0
         self._hold_ms = self._version = self._until = self._after = self._contact_ms = self._silent_rounds = 0
         self._time = 0
-        """The HLC time of the last request. The clock of each replica that has received it is later."""
+        """The HLC time of the last request. Each replica that received it has a later clock."""
         self._id = 0
-        """Of the request in flight."""
+        """The id of the request in flight."""
         self._number = 0
-        """Of the request that the replicas' grants belong to."""
-        self._sides: tuple[tuple[int, ...], ...] = ()
+        """The id of the request that the replicas have granted."""
+        self._sides: Sides = ()
         self._asked: list[int] = []
         self._awaited: list[int] = []
         self._refusing: list[int] = []
         self._granted: dict[int, int] = {}
-        """Member → its digest, or `NO_PREVIOUS`."""
+        """The digest that each granting member has reported, or `NO_PREVIOUS`."""
 
-    # Taking it.
+    # Acquiring the lease.
 
-    def take(self, timeout_ms: int, done: Callable[[], None]) -> None:
-        """Call `done` when the turn is held, or cannot be. That leaves a third of `timeout_ms` for the command.
+    def acquire(self, timeout_ms: int, done: Callable[[], None]) -> None:
+        """Call `done` when the lease is held, or has been refused. At least a third of `timeout_ms` remains for the
+        command.
 
-        A turn that is held is given up, and asked for again with more time.
+        A lease that is already held is released, and requested again for longer.
         """
         if self.is_held:
             self._least_ms = 2 * self._hold_ms
@@ -212,13 +244,17 @@ class QuorumLease:
         self._wait(timeout_ms * 2 / 3, done)
         self._ask()
 
+    def acquired(self, timeout_ms: int) -> Wait[None]:
+        """The form of `acquire` that a coroutine can await."""
+        return Wait(lambda resume: self.acquire(timeout_ms, partial(resume, None)))
+
     def _ask(self) -> None:
         node = self._node
         now_ms, placement = node.ports.clock.monotonic_ms(), node.view.placement_of(self._key)
-        self._sides = self._sides_in(placement)
+        self._sides = self._replicas(placement)
         members = self._reachable(placement)
         is_cut_off = not self._is_majority(members) or (self._silent_rounds >= SILENT_ROUNDS_MAX and not self._insists)
-        if is_cut_off and now_ms >= node.turns.restarted_ms + CONNECTING_MS:
+        if is_cut_off and now_ms >= self._grantor.restarted_ms + CONNECTING_MS:
             self.refusal = None
             self._finish()
         elif now_ms >= self._ends_ms:
@@ -228,42 +264,38 @@ class QuorumLease:
         else:
             self._ask_later()
 
-    def _sides_in(self, placement: Placement) -> tuple[tuple[int, ...], ...]:
-        return placement.first_sides if self._kind == TAKE and placement.first_sides else turn_sides(placement)
-
     def _begin_round(self, members: list[int], now_ms: float) -> None:
         node, peers, own = self._node, self._node.peers, self._node.ports.number
         others = [member for member in members if member != own]
         way_ms = max(peers.patience_ms(others), min([peers.detector.latency_ms(one) for one in others], default=0.0))
-        round_trips = FIRST_REGION_ROUND_TRIPS if self._kind == TAKE else ROUND_TRIPS
+        round_trips = FIRST_REGION_ROUND_TRIPS if self._mode == TAKE else ROUND_TRIPS
         self._hold_ms = min(self._least_ms + int(round_trips * way_ms), HOLD_MAX_MS)
-        self._version, self._asked_ms, self._is_spoilt = node.view.version, now_ms, False
+        self._version, self._asked_ms, self._is_invalid = node.view.version, now_ms, False
         self._contact_ms = peers.contact_changed_ms
         self._time = node.storage.new_versions.time_after(self._after)
         self._until = min(self._time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
         self._number = self._open(members, min(self._hold_ms, self._ends_ms - now_ms))
         self._asked = members
         message = LeaseAsk(
-            self._id, self._hold_ms, self._version, self._key, self._kind, self._since_ms, self._until, self.is_target
+            self._id, self._hold_ms, self._version, self._key, self._mode, self._since_ms, self._until, self.is_target
         )
         self._awaited = [member for member in members if member == own or peers.send(member, message)]
         if own in members:
-            self._note(own, node.turns.answer(own, message))
+            self._note(own, self._grantor.answer(own, message))
         self._judge()
 
     def _reachable(self, placement: Placement) -> list[int]:
-        """Suspects are asked too, if the write would go to them."""
+        """The members to ask. Suspected members are included if the write would have to go to them."""
         peers, bucket = self._node.peers, self._node.view.bucket_of(self._key)
-        write_replicas = placement.write_replicas if len(self._sides) > 1 else placement.replicas
-        if self._kind == TAKE:
-            write_replicas = tuple(dict.fromkeys([member for side in self._sides for member in side]))
-        usable = [member for member in write_replicas if peers.usable(member)]
+        sides = self._sides
+        members = sides[0] if len(sides) == 1 else tuple(dict.fromkeys([one for side in sides for one in side]))
+        usable = [member for member in members if peers.usable(member)]
         if self._is_majority(usable):
             return usable
         nodes = len(usable) + len([one for one in placement.fallbacks if peers.usable(one)])
         if nodes >= bucket.w and not (bucket.strict or self._insists):
             return usable
-        return [member for member in write_replicas if peers.connected(member)]
+        return [member for member in members if peers.connected(member)]
 
     def _is_majority(self, members: Collection[int]) -> bool:
         return are_majorities(self._sides, members)
@@ -278,7 +310,7 @@ class QuorumLease:
             return
         peers, waited_ms = self._node.peers, self._age_ms()
         peers.detector.on_answer(member, waited_ms)
-        if self._is_ending or waited_ms < self._hold_ms:  # A later grant may follow another holder's whole turn.
+        if self._is_ending or waited_ms < self._hold_ms:  # A later grant may follow another holder's whole lease.
             self._note(member, message)
             self._judge()
 
@@ -288,9 +320,9 @@ class QuorumLease:
         if status in (_OK, _NOT_READY):
             self._granted[member] = reply.digest if status == _OK else NO_PREVIOUS
             if not self.is_held:
-                self.needs_receipts |= reply.needs_receipts
+                self.needs_completions |= reply.needs_completions
                 node.storage.hybrid_clock.observe(reply.time, node.ports.clock.wall_ms())
-        elif status != _FENCED:
+        elif status != _REFUSED:
             self._refusing.append(member)
 
     def _judge(self) -> None:
@@ -338,7 +370,7 @@ class QuorumLease:
         if self._is_contended() or (self._refusing and self._age_ms() < HOLD_MS and self._awaited):
             self._silent_rounds, self.refusal = 0, _BUSY
         elif self._age_ms() >= HOLD_MS or self._ends_ms > self._node.ports.clock.monotonic_ms():
-            self._silent_rounds += 1  # Not a round that the time limit has cut short.
+            self._silent_rounds += 1  # A round that the deadline cut short does not count.
         self._give_back([member for member in self._asked if member not in self._refusing])
         self._ask_later()
 
@@ -365,52 +397,53 @@ class QuorumLease:
     def _age_ms(self) -> float:
         return self._node.ports.clock.monotonic_ms() - self._asked_ms
 
-    # Using it.
+    # Using the lease.
 
     def agreed_digest(self, r: int) -> int:
-        """The digest of this node's record, if the grants show that `r` replicas hold it. Otherwise `NO_PREVIOUS`.
+        """The digest of this node's record, if the grants show that `r` replicas hold it; otherwise `NO_PREVIOUS`.
 
-        Only if one other replica completes the majority. With more, the first grants can be older than the last write.
+        This works only if one other replica completes the majority. With more, the first grants can predate the last
+        write.
         """
         own, granted = self._node.ports.number, self._granted
         if not self.is_held or own not in granted or len(self._sides) > 1 or not r <= len(granted) <= 2:
             return NO_PREVIOUS
-        digest = self._node.turns.digest_of(self._key)
+        digest = self._grantor.digest_of(self._key)
         return digest if all(found == digest for found in granted.values()) else NO_PREVIOUS
 
     def is_stale(self) -> bool:
-        """True if it is held, but must be taken again before a write."""
+        """True if the lease is held, but must be acquired again before a write."""
         if not self.is_held:
             return False
         is_old = self._age_ms() > self._hold_ms - HOLD_MS / 2
-        return is_old or self._is_spoilt or self._version != self._node.view.version
+        return is_old or self._is_invalid or self._version != self._node.view.version
 
     def meets_present_ring(self) -> bool:
-        """True if a turn that is taken now still needs a majority that has granted this one."""
-        present = self._sides_in(self._node.view.placement_of(self._key))
+        """True if a lease acquired under the current ring would need a member that has granted this one."""
+        present = self._replicas(self._node.view.placement_of(self._key))
         return any(are_majorities([side], self._granted) for side in present)
 
-    def spoil(self) -> None:
-        self._is_spoilt = True
+    def invalidate(self) -> None:
+        self._is_invalid = True
 
     def early_time(self) -> int:
-        """For a conditional write (`node.leases.conditional_writes`); 0: there is none.
+        """The HLC time for a conditional write (`node.leases.conditional_writes`), or 0 if there is none yet.
 
-        If an earlier turn has expired, only a second request is certain to be later than its holder's write.
+        If an earlier lease has expired, only a second request is certain to be later than its holder's write.
         """
-        return self._time if self.is_held and (self._after or not self.needs_receipts) else 0
+        return self._time if self.is_held and (self._after or not self.needs_completions) else 0
 
     def allows(self, time: int, is_conditional: bool = False) -> bool:
-        """May the write have this HLC time? If not, the turn is stale."""
+        """True if the write may have this HLC time. Otherwise the lease becomes stale."""
         if self.is_held and time > (self._time if is_conditional else self._until):
-            self._after, self._is_spoilt = time, True
+            self._after, self._is_invalid = time, True
             return False
         return True
 
-    # Ending it.
+    # Ending the lease.
 
     def end(self, timeout_ms: int, done: Callable[[bool], None]) -> None:
-        """End the turn after the write. `done(False)`: another node may have taken it over before."""
+        """End the lease after the write. `done` gets False if another node may have taken it over before."""
         node, own = self._node, self._node.ports.number
         # A replica that has restarted has forgotten its grant.
         certain_ms = self._hold_ms if self._contact_ms == node.peers.contact_changed_ms else HOLD_MS
@@ -422,20 +455,24 @@ class QuorumLease:
         self._give_back([member for member in self._asked if member not in granted])
         self._is_ending, self._asked_ms = True, node.ports.clock.monotonic_ms()
 
-        def ended() -> None:
+        def on_answered() -> None:
             lasted = self.is_held
             self._give_back([])
             done(lasted)
 
-        self._wait(timeout_ms, ended)
+        self._wait(timeout_ms, on_answered)
         message = self._end_message(self._open(granted, timeout_ms))
         self._awaited = [member for member in granted if member == own or node.peers.send(member, message)]
         if own in granted:
-            self._note(own, node.turns.end(own, message))
+            self._note(own, self._grantor.end(own, message))
         self._judge()
 
+    def ended(self, timeout_ms: int) -> Wait[bool]:
+        """The form of `end` that a coroutine can await."""
+        return Wait(partial(self.end, timeout_ms))
+
     def release(self) -> None:
-        """End the turn, or the wait for it."""
+        """Give up the lease, or the wait for it, without checking that it was held throughout."""
         self._give_back(self._asked)
         self._finish()
 
@@ -450,6 +487,6 @@ class QuorumLease:
             message = self._end_message(0)
             for member in members:
                 if member == node.ports.number:
-                    node.turns.end(member, message)
+                    self._grantor.end(member, message)
                 else:
                     node.peers.send(member, message)

@@ -1,11 +1,12 @@
-"""Puts back the elements of a pop at a node that may not store their key.
+"""Requeues the members of a failed pop from a node that may not store their key.
 
-Such a node lies outside the bucket's regions, has no replica of a `strict` bucket, or has a failed disk. It must not
-forward the write: if that got no answer, a repeat could follow another client's pop, and deliver an element twice.
+Such a node is outside the bucket's regions, has no replica of a `strict` bucket, or has a failed disk. It must not
+forward the write: if that got no answer, a retry could follow another client's pop, and deliver a member twice.
 
-So it makes the versions itself, under a new actor, and sends them as another region would (`cross_region`). A replica
-that gets the same record again merges it to no effect, also after a pop. The record stays in memory. Like any
-write from the other side of a partition, it has the time and the lifetime of the moment when the key was last read.
+So it creates the versions itself, under a new actor, and sends them as another region would
+(`node.regions.replication`). Receiving the same record again has no effect on a replica, even after a pop. The record
+is kept only in memory. Like any write from the other side of a partition, it has the time and TTL from when the key was
+last read.
 """
 
 from __future__ import annotations
@@ -27,32 +28,33 @@ from quorate.node.requests import PutRequest
 from quorate.node.versions.write_rules import Rules
 
 _PART_MEMBERS: Final = 1_000
-"""A larger record would hold up the event loop."""
+"""The most members in one record. A larger one would hold up the event loop."""
 _ATTEMPT_MS: Final = 2_000
 _RETRY_MS: Final = 200
 _NOT_STORED: Final = Failure("unknown", "no majority of the key's replicas has confirmed the write")
 
 
 class Requeuer:
-    """Of one node."""
+    """Sends requeued members to their replicas, and retries until a majority has them."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._in_flight = 0
 
     async def put(self, key: bytes, request: PutRequest) -> PutResult | Failure:
-        """Its changes assign members, and last perhaps the lifetime. The result has no outcomes."""
+        """Requeue the members that `request` assigns. Its last change may set the TTL. The result has no outcomes."""
         changes, clock = request.changes, self._node.ports.clock
         began_ms, ttl_ms = clock.monotonic_ms(), self._node.view.bucket_of(key).ttl_ms
-        if ttl_ms and not request.expiry_ms:  # Later parts must not restart it.
+        if ttl_ms and not request.expiry_ms:  # Later parts must not restart the bucket's `ttl`.
             request = replace(request, expiry_ms=clock.wall_ms() + ttl_ms)
-        members, lifetime = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
+        members, ttl = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
         kept = self._node.storage.hints.in_memory
-        kept[key] += 1  # A repeat would bring the members back if the tombstone of a later pop were collected.
+        # Keep the key's tombstones from being collected, or a retry could bring back members that were popped since.
+        kept[key] += 1
         self._in_flight += 1
         try:
             for at in range(0, len(members), _PART_MEMBERS):
-                part = replace(request, changes=members[at : at + _PART_MEMBERS] + lifetime)
+                part = replace(request, changes=members[at : at + _PART_MEMBERS] + ttl)
                 if not await self._put_part(key, part, began_ms):
                     return _NOT_STORED
         finally:
@@ -81,7 +83,7 @@ class Requeuer:
         return self._node.ports.clock.monotonic_ms() - began_ms < most_ms
 
     def _record(self, request: PutRequest) -> bytes:
-        """Empty: there is no new actor yet."""
+        """Encode the members as a record of a new actor. The result is empty if no actor is available yet."""
         node = self._node
         try:
             actor = node.storage.epochs.mint()

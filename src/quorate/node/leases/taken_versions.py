@@ -1,4 +1,4 @@
-"""Reads from an event what its requests take (`node.leases.takes`)."""
+"""Determines which stored versions each request of a write takes (`node.leases.takes`)."""
 
 from __future__ import annotations
 
@@ -31,8 +31,9 @@ def hands_out(changes: Sequence[Change]) -> bool:
 
 
 def shows_increments(event: ElementEvent) -> bool:
-    """True if the string that `event` has found includes increments that no reset has covered. Text hides them."""
-    if not without_reset_increments(elements_of(event.found.elements, COUNTER), event.marks):
+    """True if the string that `event` has read includes increments that were not reset. A non-numeric string hides
+    them."""
+    if not without_reset_increments(elements_of(event.found.elements, COUNTER), event.resets):
         return False
     return all(number_of(one.value) is not None for one in event.found.siblings[-1:])
 
@@ -40,30 +41,31 @@ def shows_increments(event: ElementEvent) -> bool:
 def versions_removed(
     event: ElementEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]
 ) -> Iterator[VersionRange]:
-    """Of the members that these changes remove."""
+    """The versions of the members that these changes remove."""
     for change, outcome in zip(changes, outcomes, strict=True):
         if change.action == REMOVE and outcome:
-            yield from _spans_of(event, elements_of(event.found.elements, change.name))
+            yield from _versions_of(event, elements_of(event.found.elements, change.name))
         elif change.action == REMOVE_SEEN and isinstance(change.value, bytes):
             yield from _moved_member(event, change.name, seen.decode(change.value))
 
 
 class Takings:
-    """What the requests of one event on `record` take. Create it before they are applied."""
+    """Tracks what the requests of one event take from `record`. Create it before they are applied."""
 
     def __init__(self, event: ElementEvent, record: Record | None, precomputed: Sequence[VersionRange] | None) -> None:
-        """`precomputed`: the spans of a long write that was worked out in steps."""
+        """`precomputed` are the versions that an incremental write has found beforehand."""
         self._event = event
         self._clock = {} if record is None else record.clock
-        self._rehearsed = precomputed
+        self._precomputed = precomputed
         self._strings = list(event.found.siblings)
         self._sums = elements_of(event.found.elements, COUNTER)
-        self._runs = list(_spans_of(event, self._sums))
+        self._shards = list(_versions_of(event, self._sums))
         self._gone: set[bytes] = set()
         self._is_cleared = False
 
     def next(self, changes: tuple[Change, ...], outcomes: Sequence[Outcome]) -> tuple[Take, bool]:
-        """Call it for each request that was not refused, in order. Also returns `CompletionRecord.is_vague`."""
+        """Return what the next request takes, and whether that is vague (`CompletionRecord.is_vague`). Call it in
+        order, for each request that was not refused."""
         first, was_cleared = changes[0], self._is_cleared
         self._is_cleared |= first.action in (CLEAR, EXCHANGE, PATCH)
         if not hands_out(changes):
@@ -74,58 +76,59 @@ class Takings:
             read = with_shown(Context(self._clock, marks=tuple(observed_resets_for(self._sums))), self._strings)
             versions = seen.of_string(read, self._strings)
             return Take(() if was_cleared else self._shown(), versions), False
-        found = versions_removed(self._event, changes, outcomes) if self._rehearsed is None else self._rehearsed
+        found = versions_removed(self._event, changes, outcomes) if self._precomputed is None else self._precomputed
         if first.action == REMOVE and (was_cleared or self._gone):
             found = [replace(one, is_handed_out=not was_cleared and one.name not in self._gone) for one in found]
-        spans = tuple(found)
-        if self._rehearsed is None:  # A long write has its event to itself.
-            self._gone.update([one.name for one in spans])
-        return Take(spans), False
+        ranges = tuple(found)
+        if self._precomputed is None:  # An incremental write is its event's only request.
+            self._gone.update([one.name for one in ranges])
+        return Take(ranges), False
 
     def _shown(self) -> tuple[VersionRange, ...]:
-        """Text hides increments."""
+        """The versions that make up the string's visible value. A non-numeric string hides the increments."""
         latest = self._strings[-1:]
         is_text = bool(latest) and number_of(latest[0].value) is None
-        return (*map(_span_of_string, latest), *(() if is_text else self._runs))
+        return (*map(_version_of_string, latest), *(() if is_text else self._shards))
 
     def _moved_string(self, read: Context) -> tuple[Take, bool]:
-        """The read of a counter names neither its string nor where its runs began, so the record has to."""
-        spans = [VersionRange(COUNTER, name, 0, 1) for name in read.ended]
-        spans += [_span_of_string(one) for one in self._strings if seen.includes(read, one)]
+        """What a move takes from a string. The `read` of a counter names neither its string nor the start of its
+        shards, so those come from the record."""
+        ranges = [VersionRange(COUNTER, name, 0, 1) for name in read.ended]
+        ranges += [_version_of_string(one) for one in self._strings if seen.includes(read, one)]
         is_unchanged = read.clock == self._clock
-        return Take((*spans, *(self._runs if is_unchanged else ()))), bool(read.marks) and not is_unchanged
+        return Take((*ranges, *(self._shards if is_unchanged else ()))), bool(read.marks) and not is_unchanged
 
 
-def receipt_of(take: Take, is_vague: bool) -> CompletionRecord | None:
-    spans = tuple([one for one in take.spans if one.is_handed_out])
-    return CompletionRecord(spans, is_vague=is_vague) if spans or is_vague else None
+def completion_of(take: Take, is_vague: bool) -> CompletionRecord | None:
+    ranges = tuple([one for one in take.ranges if one.is_handed_out])
+    return CompletionRecord(ranges, is_vague=is_vague) if ranges or is_vague else None
 
 
-def _span_of_string(string: Sibling) -> VersionRange:
+def _version_of_string(string: Sibling) -> VersionRange:
     return VersionRange(COUNTER, name_of_put(string), 0, 1, 0, amount_of(number_of(string.value) or 0))
 
 
-def _spans_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[VersionRange]:
+def _versions_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[VersionRange]:
     for element in elements:
-        if amount_in(element.value) is None or (run := as_resettable(element.value)) is None:
+        if amount_in(element.value) is None or (shard := as_resettable(element.value)) is None:
             yield VersionRange(element.name, element.actor, element.counter - 1, element.counter)
             continue
-        begin, before = max(0, run.run - 1, run.reset), rest_of(run.total, run.amount)
-        mark = event.marks.get(shard_of(element))
-        if mark is not None and mark.counter > begin:
-            begin, before = mark.counter, mark.amount
+        begin, before = max(0, shard.run - 1, shard.reset), rest_of(shard.total, shard.amount)
+        reset = event.resets.get(shard_of(element))
+        if reset is not None and reset.counter > begin:
+            begin, before = reset.counter, reset.amount
         if begin < element.counter:
             yield VersionRange(
-                element.name, element.actor, begin, element.counter, before, run.total, (run.run, element.time)
+                element.name, element.actor, begin, element.counter, before, shard.total, (shard.run, element.time)
             )
 
 
 def _moved_member(event: ElementEvent, name: bytes, read: Context) -> Iterator[VersionRange]:
-    """The move has copied what it has `read`, even if that is gone by now."""
-    yield from _spans_of(
+    """The versions that a move takes from a member: all that it has `read`, even if they are gone by now."""
+    yield from _versions_of(
         event, [one for one in elements_of(event.found.elements, name) if covers(read.clock, *one.dot)]
     )
     for actor, counter in read.clock.items():
         yield VersionRange(name, actor, counter - 1, counter)
-    for mark in read.marks:
-        yield VersionRange(name, mark.actor, max(0, mark.run - 1), mark.counter, run=(mark.run, mark.time))
+    for reset in read.marks:
+        yield VersionRange(name, reset.actor, max(0, reset.run - 1), reset.counter, shard=(reset.run, reset.time))

@@ -1,18 +1,19 @@
-"""What a command takes from a key of an always-writable bucket, and who gets it if two have.
+"""Describes what a command takes from a key, and decides which client gets data that two commands have taken.
 
-A record does not show which write has removed a value. So if a pop or GETDEL gets no answer, its node cannot tell
-whether a later holder of the key's turn has missed the removal, and has handed out the same data. *Receipts* tell it:
+A record does not show which write removed a value. So if a pop or GETDEL gets no answer, its origin node cannot tell
+whether a later holder of the lease missed the removal, and returned the same data. *Completion records* decide that:
 
-- After a turn that may have left a take in doubt, each command that takes or edits data leaves a receipt on a majority
-  of the replicas before it replies.
-- The node in doubt holds the turn, completes the removal, and reads the receipts of a majority. Its *share* is what no
-  other receipt covers. It leaves a receipt for that share, which replaces its earlier ones, and then replies.
+- After a lease that may have left a take in doubt, each command that takes or edits data stores a completion record on
+  a majority of the replicas before it replies.
+- The origin node of the in-doubt take acquires the lease, completes the removal, and reads the records of a majority.
+  Its *share* is the data that no other record covers. It stores a record for that share, which supersedes its earlier
+  ones, and then replies.
 
-Two replies never have the same data, because the later node has read the earlier one's receipt. No data is left over,
-because a node gives way only to receipts, and the last node in doubt reads the final receipts of all others.
+No data is returned twice, because the later node has read the earlier one's record. No data is lost, because a node
+yields only to records, and the last node in doubt reads the final records of all others.
 
-Rejected: receipts in the record (they would grow with the rate of pops); a reservation before the removal (it doubles
-the cost of every pop, and blocks the data while its node is away).
+Completion records inside the key's record would grow with the rate of pops. A reservation before the removal would
+double the cost of every pop, and block the data while its node is away.
 """
 
 from __future__ import annotations
@@ -37,123 +38,133 @@ from quorate.node.requests import OriginNode
 from quorate.storage.element_types import ElementName, ObservedReset
 
 COMPLETIONS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
-"""For so long after a turn in doubt, later holders leave receipts. Replicas keep each for as long."""
-SPANS_MAX: Final = 4 * CHANGES_MAX
+"""For this long after a lease in doubt, later holders store completion records. Replicas keep each record for as
+long."""
+RANGES_MAX: Final = 4 * CHANGES_MAX
 
 
 class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A version of a member or string, or some increments of one run (`node.crdt.sums`)."""
+    """One version of a member or string, or a range of increments in one counter shard (`node.crdt.sums`)."""
 
     name: ElementName
     source: Hash
-    """The actor. For a string that was put, its `name_of_put`."""
+    """The actor that wrote the version. For a string that was put, its `name_of_put`."""
     begin: Count
     end: Count
-    """The span has the source's events after `begin`, up to `end`."""
+    """The range covers the source's events after `begin`, up to and including `end`."""
     before: Amount = 0
     after: Amount = 0
-    """The run's total at both ends. A string that is a number goes from 0 to that number."""
-    run: tuple[Count, Count] | None = None
-    """Of increments: `Sum.run`, and the HLC time of the last one."""
+    """The shard's totals at `begin` and at `end`. A numeric string goes from 0 to its number."""
+    shard: tuple[Count, Count] | None = None
+    """For increments, the counter that began their shard and the HLC time of the last one."""
     is_handed_out: bool = True
-    """False: it is only removed, because it was hidden or an earlier request of the same write has had it."""
+    """False if the version is removed but not returned: it was hidden, or an earlier request of the same write got
+    it."""
 
 
-Spans = Annotated[tuple[VersionRange, ...], Meta(max_length=SPANS_MAX)]
+Ranges = Annotated[tuple[VersionRange, ...], Meta(max_length=RANGES_MAX)]
 
 
 class Take(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What one request removes from the stored record."""
 
-    spans: Spans
+    ranges: Ranges
     string: Body = b""
-    """For GETDEL: the versions to remove (`node.crdt.seen`)."""
+    """For GETDEL, the encoded versions to remove (`node.crdt.seen`)."""
 
 
 class CompletionRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    spans: Spans
+    ranges: Ranges
     origin_node: OriginNode | None = None
     attempt: Count = 0
-    """Of one taker's receipts, only that of the highest attempt counts."""
+    """Only the record of an origin node's highest attempt counts."""
     is_vague: bool = False
-    """A move may have taken more than `spans`."""
+    """True if a move may have taken more than `ranges`."""
 
 
 def removal_of(take: Take) -> tuple[Change, ...]:
-    """The changes that remove exactly `take`, however often they are made."""
+    """The idempotent changes that remove exactly the versions in `take`."""
     if take.string:
         return (Change(REMOVE_SEEN, COUNTER, take.string),)
     changes = []
-    for name, spans in _by_name(take.spans).items():
-        clock = {one.source: one.end for one in sorted(spans, key=lambda one: one.end)}
-        marks = [
-            ObservedReset(name, one.source, one.run[0], one.end, one.run[1], _amount(one)) for one in spans if one.run
+    for name, ranges in _by_name(take.ranges).items():
+        clock = {one.source: one.end for one in sorted(ranges, key=lambda one: one.end)}
+        resets = [
+            ObservedReset(name, one.source, one.shard[0], one.end, one.shard[1], _amount(one))
+            for one in ranges
+            if one.shard
         ]
-        changes.append(Change(REMOVE_SEEN, name, msgspec.msgpack.encode(Context(clock, marks=tuple(marks)))))
+        changes.append(Change(REMOVE_SEEN, name, msgspec.msgpack.encode(Context(clock, marks=tuple(resets)))))
     return tuple(changes)
 
 
 def is_known(take: Take, clock: VersionVector) -> bool:
-    """True if a record with this clock has seen all that `take` names. A removal leaves no trace of anything else."""
+    """True if a record with this clock has seen every version in `take`. Removing a version that it has not seen leaves
+    no trace."""
     if take.string:
         return descends(clock, seen.decode(take.string).clock)
-    return all(covers(clock, one.source, one.end) for one in take.spans)
+    return all(covers(clock, one.source, one.end) for one in take.ranges)
 
 
 def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) -> list[CompletionRecord]:
-    """The receipts of others that count."""
+    """The completion records of other requests than `origin_node`, without those that a later attempt has
+    superseded."""
     latest: dict[OriginNode, CompletionRecord] = {}
     others = []
-    for receipt in completions:
-        if receipt.origin_node is None:
-            others.append(receipt)
-        elif receipt.origin_node != origin_node and receipt.attempt >= latest.get(receipt.origin_node, receipt).attempt:
-            latest[receipt.origin_node] = receipt
+    for completion in completions:
+        if completion.origin_node is None:
+            others.append(completion)
+        elif (
+            completion.origin_node != origin_node
+            and completion.attempt >= latest.get(completion.origin_node, completion).attempt
+        ):
+            latest[completion.origin_node] = completion
     return [*others, *latest.values()]
 
 
 def share_of(
     changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[CompletionRecord]
 ) -> tuple[tuple[Outcome, ...] | None, tuple[VersionRange, ...]]:
-    """The outcomes without what `rivals` have got, and the spans that remain. None: nothing remains."""
-    own = _by_name([one for one in take.spans if one.is_handed_out])
-    theirs = _by_name([one for receipt in rivals for one in receipt.spans if one.name in own])
-    left = {name: _without(spans, theirs.get(name, [])) for name, spans in own.items()}
+    """Subtract what `rivals` have returned from a take. Returns the remaining outcomes, or None if nothing remains, and
+    their versions."""
+    own = _by_name([one for one in take.ranges if one.is_handed_out])
+    theirs = _by_name([one for completion in rivals for one in completion.ranges if one.name in own])
+    left = {name: _without(ranges, theirs.get(name, [])) for name, ranges in own.items()}
     if changes[0].action == EXCHANGE:
-        value, spans = outcomes[0], left.get(COUNTER, [])
-        if spans == own.get(COUNTER, []):
-            return (value,), tuple(spans)
+        value, ranges = outcomes[0], left.get(COUNTER, [])
+        if ranges == own.get(COUNTER, []):
+            return (value,), tuple(ranges)
         number = number_of(value) if isinstance(value, bytes) else None
-        if not spans or number is None:
+        if not ranges or number is None:
             return None, ()
-        gone = total([*map(_amount, own[COUNTER]), *[-_amount(one) for one in spans]])
-        return (text_of(total([number, -gone])),), tuple(spans)
-    # A member is handed out whole, whichever of its versions a rival has seen.
+        gone = total([*map(_amount, own[COUNTER]), *[-_amount(one) for one in ranges]])
+        return (text_of(total([number, -gone])),), tuple(ranges)
+    # A member is returned whole, so it is lost if a rival has any of its versions.
     lost = {name for name in own if left[name] != own[name]}
     share = tuple([0 if change.name in lost else outcome for change, outcome in zip(changes, outcomes, strict=False)])
     return share if any(share) else None, tuple([one for name in own if name not in lost for one in own[name]])
 
 
-def _without(spans: list[VersionRange], cuts: list[VersionRange]) -> list[VersionRange]:
+def _without(ranges: list[VersionRange], cuts: list[VersionRange]) -> list[VersionRange]:
     for cut in cuts:
-        spans = [part for one in spans for part in _cut(one, cut)]
-    return spans
+        ranges = [part for one in ranges for part in _cut(one, cut)]
+    return ranges
 
 
-def _cut(span: VersionRange, cut: VersionRange) -> list[VersionRange]:
-    is_alike = span.source == cut.source and (span.run is None) == (cut.run is None)
-    if not is_alike or cut.end <= span.begin or span.end <= cut.begin:
-        return [span]
-    parts = [replace(span, end=cut.begin, after=cut.before), replace(span, begin=cut.end, before=cut.after)]
+def _cut(versions: VersionRange, cut: VersionRange) -> list[VersionRange]:
+    is_alike = versions.source == cut.source and (versions.shard is None) == (cut.shard is None)
+    if not is_alike or cut.end <= versions.begin or versions.end <= cut.begin:
+        return [versions]
+    parts = [replace(versions, end=cut.begin, after=cut.before), replace(versions, begin=cut.end, before=cut.after)]
     return [one for one in parts if one.begin < one.end]
 
 
-def _amount(span: VersionRange) -> int | float:
-    return amount_of(total([span.after, -span.before]))
+def _amount(versions: VersionRange) -> int | float:
+    return amount_of(total([versions.after, -versions.before]))
 
 
-def _by_name(spans: Iterable[VersionRange]) -> dict[bytes, list[VersionRange]]:
+def _by_name(ranges: Iterable[VersionRange]) -> dict[bytes, list[VersionRange]]:
     found: dict[bytes, list[VersionRange]] = {}
-    for span in spans:
-        found.setdefault(span.name, []).append(span)
+    for versions in ranges:
+        found.setdefault(versions.name, []).append(versions)
     return found

@@ -112,7 +112,7 @@ class Committer:
         return PutRequest(*_name(labelled), context=never, delete=True, condition=IF_UNCHANGED, delivery=delivery)
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
-        return self._node.origin_nodes.attend(request, reply, has_left)
+        return self._node.leases.origin_nodes.attend(request, reply, has_left)
 
     def bucket_epoch(self, bucket: bytes) -> int:
         return self._node.view.bucket_epochs.entry(bucket).live

@@ -152,7 +152,7 @@ def two_coordinators_append_at_once(patches: Patches) -> None:
 
 
 @mutant(
-    "A pop or GETDEL that got no answer hands out its data without looking at the receipts of others.",
+    "A pop or GETDEL that got no answer hands out its data without looking at the completion records of others.",
     ("model",),
     SimOptions(workload="mixed", features=("counter", "siblings", "reset", "race", "fault", "regions")),
     "few seeds enable all the features that it needs",
@@ -166,8 +166,8 @@ def a_take_in_doubt_ignores_receipts(patches: Patches) -> None:
 @_of_model("A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault")
 def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
     def read(self: Any, *arguments: Any) -> None:
-        self._settled = True
-        self.start()
+        self._is_current = True
+        self.advance()
 
     patches.replace(ElementOperation, "_read", read)
 
@@ -197,7 +197,7 @@ def a_context_outlives_its_register(patches: Patches) -> None:
 
 
 @mutant(
-    "A replica that has heard of a put from others takes all cells beside it for later writes.",
+    "A replica that has heard of a put from others takes all elements beside it for later writes.",
     ("model",),
     SimOptions(workload="mixed"),
     "only this workload checks puts over cells against a model",

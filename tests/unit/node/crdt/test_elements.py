@@ -129,7 +129,7 @@ def test_what_is_empty_is_gone_and_leaves_a_tombstone() -> None:
     assert_equal_copies(cluster)
 
 
-def test_the_lifetime_that_a_bucket_gives_counts_from_the_last_write() -> None:
+def test_the_ttl_that_a_bucket_gives_counts_from_the_last_write() -> None:
     cluster = SmallCluster()
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": 10}, reply))
     cluster.world.run(2_000)

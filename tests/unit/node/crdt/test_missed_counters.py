@@ -1,4 +1,4 @@
-"""A put resets counters that its coordinator has missed, and a key has many trees of marks. Records stay small."""
+"""A put resets counters that its coordinator has missed, and a key has many trees of resets. Records stay small."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def missed(conflicts: Conflicts = "siblings", size: int = 5, **more: Any) -> tup
     return cluster, first, second, third
 
 
-def most_marks(cluster: MembershipCluster) -> int:
+def most_resets(cluster: MembershipCluster) -> int:
     """In a record or in a reply."""
     told = [len(one.others.marks) for _, _, one in cluster.sent if isinstance(one, Conflict)]
     return max(told + [len(observed_resets_in(decode_record(body).elements)) for body in cluster.bodies(b"k") if body])
@@ -59,7 +59,7 @@ def test_the_put_and_later_commands_take_short_steps(conflicts: Conflicts, pages
     cluster, first, _, third = missed(conflicts)
     counts = pages_per_turn(cluster)
     assert isinstance(coordinated(cluster, third, SET), PutResult)
-    assert cluster.counter("puts_in_two_rounds") == 1 and most_marks(cluster) == 0
+    assert cluster.counter("puts_in_two_rounds") == 1 and most_resets(cluster) == 0
     assert [do(cluster, first, one) for one in ("GET", "DEL", "ZINCRBY 1 m7", "ZCARD")] == [b"text", 1, b"1", 1]
     assert max(counts) < 30  # The two trees have about 400 pages.
 
@@ -70,7 +70,7 @@ def test_increments_on_the_other_side_of_a_partition_add_only_themselves(conflic
     cluster, _, second, third = missed(conflicts)
     part(cluster, second)
     count(cluster, second, range(100, 400), 3)
-    assert isinstance(coordinated(cluster, third, DELETE), PutResult) and most_marks(cluster) == 0
+    assert isinstance(coordinated(cluster, third, DELETE), PutResult) and most_resets(cluster) == 0
     settle(cluster)
     for node in cluster.nodes:
         assert [do(cluster, node, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [300, 300]
@@ -99,13 +99,13 @@ def test_increments_that_arrive_between_the_rounds_add_only_themselves(continued
     counts: list[list[int]] = []
     store.pages.fetched = after_repair
     assert isinstance(coordinated(cluster, third, DELETE), PutResult)
-    assert max(counts[0]) < 130 and most_marks(cluster) == 0
+    assert max(counts[0]) < 130 and most_resets(cluster) == 0
     assert [do(cluster, third, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
     settle(cluster)
     assert [do(cluster, second, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
 
 
-def test_the_different_trees_of_two_replicas_both_become_marks():
+def test_the_different_trees_of_two_replicas_both_become_resets():
     cluster, first, second, third = missed(size=3)
     cluster.cut(first, second)
     for node in (first, second):
@@ -113,7 +113,7 @@ def test_the_different_trees_of_two_replicas_both_become_marks():
     forget(cluster, third)
     assert isinstance(coordinated(cluster, third, replace(DELETE, w=3)), PutResult)
     assert len(reset_trees.trees_in(decode_record(cluster.bodies(b"k")[third - 1]).elements)) == 2
-    assert (do(cluster, first, "EXISTS"), most_marks(cluster)) == (0, 0)
+    assert (do(cluster, first, "EXISTS"), most_resets(cluster)) == (0, 0)
 
 
 @pytest.mark.extended
@@ -135,7 +135,7 @@ def test_without_the_pages_the_outcome_is_unknown_and_only_a_new_write_resets(as
     assert isinstance(again, Failure) and again.kind == "unknown"
     assert do(cluster, first, "ZCARD") == SIZE + assigned
     assert isinstance(coordinated(cluster, third, replace(DELETE, operation=DELETE.operation + 1)), PutResult)
-    assert (do(cluster, first, "ZCARD"), most_marks(cluster)) == (0, 0)
+    assert (do(cluster, first, "ZCARD"), most_resets(cluster)) == (0, 0)
 
 
 def test_a_fallback_resets_the_counters_that_another_fallback_holds():
@@ -151,7 +151,7 @@ def test_a_fallback_resets_the_counters_that_another_fallback_holds():
     assert isinstance(cluster.put(other, b"k", b"text"), PutResult)
     assert any(message.held for _, _, message in cluster.sent if isinstance(message, Conflict))
     settle(cluster)
-    assert (do(cluster, one, "GET"), most_marks(cluster)) == (b"text", 0)
+    assert (do(cluster, one, "GET"), most_resets(cluster)) == (b"text", 0)
     assert len(decode_record(cluster.bodies(b"k")[write_replicas[0] - 1]).elements) == 1
 
 
@@ -165,7 +165,7 @@ def test_a_key_with_too_many_trees_refuses_resets_and_changes_nothing(monkeypatc
         count(cluster, second, range(40), 5)
         cluster.world.run(50)
         do(cluster, first, "KV.DEL OP one" if number == 3 else "DEL")
-        assert most_marks(cluster) == 0
+        assert most_resets(cluster) == 0
     count(cluster, second, range(40), 5)
     cluster.world.run(50)
     redis, before = client(cluster, first), cluster.bodies(b"k")
@@ -173,6 +173,6 @@ def test_a_key_with_too_many_trees_refuses_resets_and_changes_nothing(monkeypatc
         name, *words = line.split()
         assert str(redis.call(name, "b:k", *words)).startswith("ERR this key keeps"), line
     assert (cluster.bodies(b"k"), redis.call("EXISTS", "b:new")) == (before, 0)
-    assert do(cluster, first, "ZREMRANGEBYRANK 0 19") == 20 and most_marks(cluster) <= 3
+    assert do(cluster, first, "ZREMRANGEBYRANK 0 19") == 20 and most_resets(cluster) <= 3
     cluster.wait(0.5)
     assert do(cluster, first, "DEL") == 1

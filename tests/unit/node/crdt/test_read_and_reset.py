@@ -35,7 +35,9 @@ def test_regions_return_an_increment_once(conflicts: str, drain: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("rival", ["GETDEL @", "RENAME @ @to"])
 @pytest.mark.parametrize(("drainer", "other"), [(1, 2), (2, 1), (2, 3), (3, 2)])
-def test_a_drain_excludes_other_commands_that_take_the_increments(rival: str, drainer: int, other: int) -> None:
+def test_a_read_and_reset_excludes_other_commands_that_take_the_increments(
+    rival: str, drainer: int, other: int
+) -> None:
     cluster = Regions()
     for drain_ms, rival_ms in ((0, 0), (0, 30), (30, 0), (150, 0)):
         cluster.call(1, on_key("DEL @ @to; INCRBY @ 50; wait 500; PING"))
@@ -46,7 +48,7 @@ def test_a_drain_excludes_other_commands_that_take_the_increments(rival: str, dr
 
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_busy_drainers_in_all_regions_count_exactly_and_hold_up_no_increment(conflicts: str) -> None:
+def test_busy_readers_in_all_regions_count_exactly_and_hold_up_no_increment(conflicts: str) -> None:
     cluster = Regions(f"conflicts={conflicts}")
     lines = {node: on_key([*DRAINS, "GETDEL @"][node % 5]) for node in cluster.nodes}
     drainers = {node: send(cluster, node, line) for node, line in lines.items()}
@@ -67,7 +69,7 @@ def test_busy_drainers_in_all_regions_count_exactly_and_hold_up_no_increment(con
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
 @pytest.mark.parametrize("drain", DRAINS)
-def test_only_the_side_with_a_majority_drains(properties: str, drain: str) -> None:
+def test_only_the_side_with_a_majority_resets(properties: str, drain: str) -> None:
     cluster = TaggedCluster(properties)
     cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
     cluster.part(cluster.first, cluster.fallback)
@@ -81,7 +83,7 @@ def test_only_the_side_with_a_majority_drains(properties: str, drain: str) -> No
 
 
 @pytest.mark.extended
-def test_a_drain_that_has_its_turn_but_cannot_read_a_majority_is_refused() -> None:
+def test_a_read_and_reset_that_has_its_lease_but_cannot_read_a_majority_is_refused() -> None:
     cluster = TaggedCluster("r=1 w=1")
     cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
     hold_back(cluster, cluster.second, Write)
@@ -94,7 +96,7 @@ def test_a_drain_that_has_its_turn_but_cannot_read_a_majority_is_refused() -> No
 
 
 @pytest.mark.extended
-def test_a_region_that_is_cut_off_refuses_a_drain_and_accepts_a_set() -> None:
+def test_a_region_that_is_cut_off_refuses_a_read_and_reset_and_accepts_a_set() -> None:
     cluster = Regions()
     cluster.call(1, on_key("INCRBY @ 50; wait 500; PING"))
     cluster.part(*US)
@@ -136,7 +138,7 @@ def test_without_increments_a_getset_stays_in_its_region() -> None:
 
 
 @pytest.mark.extended
-def test_a_drain_leaves_the_first_region_a_receipt_for_a_getdel_in_doubt() -> None:
+def test_a_read_and_reset_leaves_the_first_region_a_completion_record_for_a_getdel_in_doubt() -> None:
     cluster = Regions()
     cluster.call(EU[0], on_key("INCRBY @ 5; wait 500; PING"))
     transmit = cluster.transmit
@@ -157,7 +159,7 @@ def test_a_drain_leaves_the_first_region_a_receipt_for_a_getdel_in_doubt() -> No
 
 
 @pytest.mark.extended
-def test_a_drain_that_the_first_region_has_not_stored_is_unknown() -> None:
+def test_a_read_and_reset_that_the_first_region_has_not_stored_is_unknown() -> None:
     cluster = Regions()
     cluster.call(2, on_key("INCRBY @ 5; wait 500; PING"))
     cluster.world.at(200, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
@@ -168,7 +170,7 @@ def test_a_drain_that_the_first_region_has_not_stored_is_unknown() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("layout", [TaggedCluster, Regions])
-def test_no_increment_is_drained_twice_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
+def test_no_increment_is_reset_twice_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
     cluster = layout()
     replies = work_through_faults(cluster, seed, "GETSET @ 0")
     drained = total_of([*replies, cluster.call(1, on_key("GET @"))])

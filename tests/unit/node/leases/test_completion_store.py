@@ -1,4 +1,4 @@
-"""The stored form of receipts."""
+"""The stored form of completion records."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def restarted_with(stored: bytes) -> SmallCluster:
     return cluster
 
 
-def test_receipts_are_stored_in_their_released_form() -> None:
+def test_completion_records_are_stored_in_their_released_form() -> None:
     cluster = SmallCluster()
     cluster.nodes[1].storage.completions.add(KEY, RECEIPTS)
     cluster.nodes[1].storage.commits.flush()
@@ -37,13 +37,13 @@ def test_receipts_are_stored_in_their_released_form() -> None:
     assert int(opened(cluster.engines[1].data[Space.META, b"receipts_complete"])) <= cluster.ports[1].wall_ms()
 
 
-def test_stored_receipts_are_read() -> None:
+def test_stored_completion_records_are_read() -> None:
     cluster = restarted_with(STORED)
     store = cluster.nodes[1].storage.completions
     assert store.about(KEY, {b"sjob"}, 0) == RECEIPTS and store.complete_since_ms < cluster.world.now_ms - 5_000
 
 
-def test_a_damaged_row_makes_the_receipts_incomplete() -> None:
+def test_a_damaged_row_makes_the_completion_records_incomplete() -> None:
     cluster = restarted_with(STORED[:-1] + b"\x00")
     store = cluster.nodes[1].storage.completions
     assert store.about(KEY, {b"sjob"}, 0) == [] and store.complete_since_ms > cluster.world.now_ms - 5_000

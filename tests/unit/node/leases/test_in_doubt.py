@@ -143,7 +143,7 @@ def test_a_long_pop_gets_the_members_that_another_has_left() -> None:
     assert sorted(early + share + cluster.call(cluster.first, on_key("wait 1000; SMEMBERS @"))) == members
 
 
-def test_a_value_that_keeps_changing_is_taken_as_it_was_noticed() -> None:
+def test_a_value_that_keeps_changing_is_taken_as_it_was_prepared() -> None:
     cluster = TaggedCluster()
     notices = change_after_each_prepare(cluster, 100, lambda message: False)
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)
@@ -151,7 +151,7 @@ def test_a_value_that_keeps_changing_is_taken_as_it_was_noticed() -> None:
 
 
 @pytest.mark.parametrize(("meanwhile", "wanted"), [("PING", b"job"), ("SPOP @", None)])
-def test_receipts_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
+def test_completion_records_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "SPOP @")
@@ -165,12 +165,12 @@ def test_receipts_survive_restarts(meanwhile: str, wanted: bytes | None) -> None
 
 
 @pytest.mark.sources
-def test_a_take_that_ignores_receipts_is_caught() -> None:
+def test_a_take_that_ignores_completion_records_is_caught() -> None:
     with caught("a-take-in-doubt-ignores-receipts"):
-        test_receipts_survive_restarts("SPOP @", None)
+        test_completion_records_survive_restarts("SPOP @", None)
 
 
-def test_replicas_that_restart_before_another_pop_still_ask_for_its_receipt() -> None:
+def test_replicas_that_restart_before_another_pop_still_ask_for_its_completion_record() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "SPOP @")
@@ -188,7 +188,7 @@ def test_replicas_that_restart_before_another_pop_still_ask_for_its_receipt() ->
     ("creation", "take", "state"), [("SADD @ a", "SPOP @", "SCARD @"), ("ZADD @ 1 a", "ZPOPMIN @", "ZCARD @")]
 )
 @pytest.mark.parametrize("is_taken", [False, True])
-def test_the_element_of_a_client_that_has_left_goes_back_with_its_lifetime(creation, take, state, is_taken) -> None:
+def test_the_element_of_a_client_that_has_left_goes_back_with_its_ttl(creation, take, state, is_taken) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key(f"{creation}; EXPIRE @ 1000; wait 10; PING"))
     client = left_in_doubt(cluster, take)
@@ -210,7 +210,7 @@ def test_without_a_majority_the_wait_ends_and_the_error_has_the_data() -> None:
 
 
 @pytest.mark.sources
-def test_replicas_that_have_dropped_receipts_do_not_let_data_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replicas_that_have_dropped_completion_records_do_not_let_data_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(completion_store, "COMPLETION_RANGES_MAX", 4)
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
@@ -221,10 +221,10 @@ def test_replicas_that_have_dropped_receipts_do_not_let_data_repeat(monkeypatch:
 
 
 @pytest.mark.slow
-def test_receipts_are_left_only_for_a_while_after_a_doubt() -> None:
+def test_completion_records_are_left_only_for_a_while_after_an_in_doubt_take() -> None:
     cluster = TaggedCluster()
 
-    def leaves_receipts() -> bool:
+    def leaves_completion_records() -> bool:
         cluster.sent.clear()
         cluster.call(cluster.second, on_key("SADD @ a b; SPOP @; SREM @ a b; SET @ v; APPEND @ w; RENAME @ @to"))
         return any(isinstance(message, CompletionsWrite) for _, _, message in cluster.sent)
@@ -232,13 +232,13 @@ def test_receipts_are_left_only_for_a_while_after_a_doubt() -> None:
     def stored() -> int:
         return sum(len(list(one.scan(Space.META, b"receipts ", b"receipts!"))) for one in cluster.engines.values())
 
-    assert not leaves_receipts()
+    assert not leaves_completion_records()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
     cluster.heal()
-    assert reply_of(cluster, client) == b"job" and leaves_receipts() and stored()
+    assert reply_of(cluster, client) == b"job" and leaves_completion_records() and stored()
     cluster.world.run(COMPLETIONS_KEPT_MS + 2_000)
-    assert not leaves_receipts() and not stored()
+    assert not leaves_completion_records() and not stored()
 
 
 def test_a_lost_reply_does_not_lose_the_value() -> None:
@@ -299,7 +299,9 @@ def busy(cluster: TaggedCluster) -> Callable[[], None]:
 
 
 @pytest.mark.parametrize(("rival", "wanted"), [("SPOP @", b"job"), ("SREM @ job", 1)])
-def test_a_write_that_goes_on_without_a_silent_taker_leaves_receipts(rival: str, wanted: object) -> None:
+def test_a_write_that_goes_on_without_a_silent_origin_node_leaves_completion_records(
+    rival: str, wanted: object
+) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     let_go, clients = busy(cluster), []
@@ -319,7 +321,7 @@ def test_a_write_that_goes_on_without_a_silent_taker_leaves_receipts(rival: str,
 
 @pytest.mark.parametrize(("edit", "wanted"), [("INCRBY @ 100", b"105"), ("APPEND @ 0", b"50")])
 def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wanted: bytes) -> None:
-    """Its notice would not name the edit, so the edit was lost or the value was handed out twice."""
+    """Its prepare would not name the edit, so the edit was lost or the value was handed out twice."""
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     disagree(cluster)
@@ -405,7 +407,7 @@ def test_each_job_is_delivered_once_through_random_faults(layout: type[TaggedClu
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("layout", [TaggedCluster, Regions])
-def test_each_increment_is_drained_once_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
+def test_each_increment_is_reset_once_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
     cluster = layout()
     replies = work_through_faults(cluster, seed, "GETDEL @")
     drained = sum(int(one) for one in [*replies, cluster.call(1, on_key("GET @"))] if isinstance(one, bytes))
@@ -415,7 +417,7 @@ def test_each_increment_is_drained_once_through_random_faults(layout: type[Tagge
 
 @pytest.mark.slow
 @pytest.mark.sources
-def test_the_faults_show_a_missing_receipt() -> None:
+def test_the_faults_show_a_missing_completion_record() -> None:
     with planted("a-take-in-doubt-ignores-receipts"), pytest.raises(AssertionError, match="Counter"):
         for seed in range(40):  # It ends at the first that shows the bug.
             assert_each_job_once(TaggedCluster(), seed)

@@ -15,8 +15,8 @@ from tests.unit.resp_session import Session
 from tests.unit.takes import left_in_doubt, taken_in
 
 
-def cut_off_with_notice(cluster: TaggedCluster) -> Session:
-    """`fallback` has the notice of a GETDEL, and reaches nobody. The value is still in the key."""
+def cut_off_with_prepare(cluster: TaggedCluster) -> Session:
+    """`fallback` has the prepare of a GETDEL, and reaches nobody. The value is still in the key."""
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
 
     def is_dropped(sender: int, target: int, message: Any) -> bool:
@@ -95,7 +95,7 @@ def change_settings(cluster: TaggedCluster) -> None:
 @pytest.mark.parametrize("event", [replace_second, join_many, restart_replicas, change_settings])
 def test_one_client_gets_the_value(event: Callable[[TaggedCluster], None], rival: str | None) -> None:
     cluster = TaggedCluster()
-    client = cut_off_with_notice(cluster)
+    client = cut_off_with_prepare(cluster)
     assert rival != "before" or cluster.call(cluster.first, on_key("GETDEL @")) == b"job"
     event(cluster)
     assert rival != "after" or cluster.call(cluster.first, on_key("GETDEL @")) == b"job"
@@ -105,9 +105,9 @@ def test_one_client_gets_the_value(event: Callable[[TaggedCluster], None], rival
 
 
 @pytest.mark.extended
-def test_receipts_are_found_on_the_replicas_of_a_ring_that_the_taker_has_missed() -> None:
+def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_origin_node_has_missed() -> None:
     cluster = TaggedCluster()
-    client, before = cut_off_with_notice(cluster), replicas(cluster)
+    client, before = cut_off_with_prepare(cluster), replicas(cluster)
     join(cluster, 5, 6, 7)
     assert 5 in replicas(cluster)
     witness = next(one for one in replicas(cluster) if one != 5)
@@ -126,10 +126,10 @@ def test_receipts_are_found_on_the_replicas_of_a_ring_that_the_taker_has_missed(
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("is_told", [True, False])
-def test_a_replica_that_is_set_back_does_not_deny_a_receipt(is_told: bool) -> None:
+def test_a_replica_that_is_set_back_does_not_deny_a_completion_record(is_told: bool) -> None:
     """Its machine cannot show that the copy is old. Either no peer can, or one does so before another restart."""
     cluster = TaggedCluster()
-    client, (witness, restored, third) = cut_off_with_notice(cluster), replicas(cluster)
+    client, (witness, restored, third) = cut_off_with_prepare(cluster), replicas(cluster)
     cluster.nodes[restored].stop()
     cluster.kill(restored)
     snapshot = dict(cluster.engines[restored].data)

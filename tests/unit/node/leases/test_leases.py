@@ -143,7 +143,7 @@ def test_a_slow_write_that_nothing_overtakes_is_acknowledged(cluster: TaggedClus
     assert slow.replies() == [1]
 
 
-def test_a_write_never_has_a_later_time_than_its_turn_has_announced(cluster: TaggedCluster) -> None:
+def test_a_write_never_has_a_later_time_than_its_lease_has_announced(cluster: TaggedCluster) -> None:
     session = send(cluster, cluster.first, "APPEND b:{k} b")
     cluster.world.run(1)
     cluster.ports[cluster.first].skew_ms += 2 * HOLD_MS
@@ -153,7 +153,7 @@ def test_a_write_never_has_a_later_time_than_its_turn_has_announced(cluster: Tag
     assert limits[0] < cluster.get(cluster.first, b"{k}").siblings[0].time <= limits[-1]
 
 
-def test_a_turn_replaces_the_read(cluster: TaggedCluster) -> None:
+def test_a_lease_replaces_the_read(cluster: TaggedCluster) -> None:
     cluster.call(cluster.first, "SET b:{k} a; wait 10")
     cluster.sent.clear()
     assert cluster.call(cluster.first, "APPEND b:{k} b; wait 10; EXPIRE b:{k} 100") == 1
@@ -183,9 +183,7 @@ def test_a_minority_refuses_only_the_edits_that_would_be_lost(cluster: TaggedClu
 @pytest.mark.parametrize(
     ("change", "changed", "ttl_s"), [("EXPIRE @ 100", 1, 100), ("PERSIST @", 1, -1), ("GETEX @ EX 100", b"a", 100)]
 )
-def test_a_move_carries_each_acknowledged_lifetime(
-    cluster: TaggedCluster, change: str, changed: Any, ttl_s: int
-) -> None:
+def test_a_move_carries_each_acknowledged_ttl(cluster: TaggedCluster, change: str, changed: Any, ttl_s: int) -> None:
     seen = set()
     for node in (cluster.first, cluster.second, cluster.fallback):
         for delay_ms in range(0, 26, 2):
@@ -199,7 +197,7 @@ def test_a_move_carries_each_acknowledged_lifetime(
 
 
 @pytest.mark.parametrize("creation", ["HSET b:{k} f v", "INCR b:{k}"])
-def test_a_move_waits_for_the_lifetime_that_another_coordinator_gives_to_elements(
+def test_a_move_waits_for_the_ttl_that_another_coordinator_gives_to_elements(
     cluster: TaggedCluster, creation: str
 ) -> None:
     cluster.call(cluster.first, f"{creation}; EXPIRE b:{{k}} 500; wait 10")
@@ -210,7 +208,7 @@ def test_a_move_waits_for_the_lifetime_that_another_coordinator_gives_to_element
     assert (replies, cluster.call(cluster.first, "TTL b:{k}to")) == ([1, b"OK"], 100)
 
 
-def test_a_single_node_grants_turns_right_after_a_restart() -> None:
+def test_a_single_node_grants_leases_right_after_a_restart() -> None:
     cluster = MembershipCluster(1)
     cluster.kill(1)
     cluster.come_back(1)
@@ -251,7 +249,7 @@ class TwoRegions(TaggedCluster):
 
 
 @pytest.mark.extended
-def test_a_move_carries_a_lifetime_from_a_region_that_does_not_store_the_key() -> None:
+def test_a_move_carries_a_ttl_from_a_region_that_does_not_store_the_key() -> None:
     cluster, seen = TwoRegions(), set()
     for delay_ms in range(0, 26, 2):
         cluster.call(1, "SET b:{k} a EX 500")
@@ -262,7 +260,7 @@ def test_a_move_carries_a_lifetime_from_a_region_that_does_not_store_the_key() -
 
 
 @pytest.mark.extended
-def test_another_region_changes_lifetimes_while_a_replica_is_down() -> None:
+def test_another_region_changes_ttls_while_a_replica_is_down() -> None:
     cluster = TwoRegions()
     cluster.kill(cluster.first)
     cluster.call(2, "SET b:{k} a; HSET b:{k}h f v")
@@ -273,7 +271,7 @@ def test_another_region_changes_lifetimes_while_a_replica_is_down() -> None:
     assert any(isinstance(message, ForwardExpiry) for _, _, message in cluster.sent)
 
 
-def test_a_forwarded_lifetime_without_an_answer_is_unknown() -> None:
+def test_a_forwarded_ttl_without_an_answer_is_unknown() -> None:
     cluster = TwoRegions()
     cluster.call(2, "SET b:{k} a")
     cluster.muted.add(cluster.first)
@@ -281,7 +279,7 @@ def test_a_forwarded_lifetime_without_an_answer_is_unknown() -> None:
     assert cluster.call(2, "EXPIRE b:{k} 100") == 1
 
 
-def test_changes_of_a_lifetime_do_not_starve_a_move(cluster: TaggedCluster) -> None:
+def test_changes_of_a_ttl_do_not_starve_a_move(cluster: TaggedCluster) -> None:
     cluster.call(cluster.first, "SET b:{k} a")
     changes = [(at_ms, 1 + at_ms % 4, "EXPIRE b:{k} 100") for at_ms in range(60)]
     *replies, moved = race(cluster, *changes, (5, cluster.second, "RENAME b:{k} b:{k}to"))

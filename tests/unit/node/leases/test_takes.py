@@ -136,7 +136,7 @@ def test_busy_workers_in_all_regions_get_each_job_once_and_hold_up_no_producer()
     assert len(set(found)) == len(found) and all(jobs.values())
 
 
-def test_one_region_asks_for_one_turn() -> None:
+def test_one_region_asks_for_one_lease() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     cluster.sent.clear()
@@ -170,7 +170,7 @@ class LaggingRegions(Regions):
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "after"), [("", "leave eu"), ("regions=eu,us", "regions=us,ap")])
-@pytest.mark.parametrize("taker", [EU[0], AP[0]])
+@pytest.mark.parametrize("origin_node", [EU[0], AP[0]])
 def test_the_next_first_region_learns_of_all_takes_before_it_takes_over(
     before: str, after: str, origin_node: int
 ) -> None:
@@ -218,7 +218,7 @@ def test_a_taken_put_does_not_return_beside_increments(conflicts: str, take: str
         cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
         send(cluster, cluster.second, on_key("SET @ 100"))
         cluster.world.run(delay_ms)
-        cluster.nodes[cluster.first].storage.records.arrivals.raced.clear()  # Or the increments would wait for the put.
+        cluster.nodes[cluster.first].storage.arrivals.raced.clear()  # Or the increments would wait for the put.
         send(cluster, cluster.first, on_key("INCRBY @ 0"))
         origin_node = send(cluster, cluster.first, on_key(take))
         cluster.world.run(later_ms)
