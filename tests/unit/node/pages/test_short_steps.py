@@ -177,7 +177,7 @@ def test_a_long_write_of_an_expired_register(watch: Longest):
 
 @pytest.mark.extended
 def test_a_transaction_of_many_commands(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_TURN", 100)
+    monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
     cluster = cluster_of("none", fanout=32)
     planned = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "_use_of")
     looked_up = calls_per_turn(cluster, monkeypatch, "quorate.data.transactions.drafts", "_element_change")
@@ -193,7 +193,7 @@ def test_a_transaction_of_many_commands(monkeypatch: pytest.MonkeyPatch):
 def test_a_batch_of_many_commands_is_divided_and_measured_in_steps(
     conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_TURN", 100)
+    monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
     cluster = cluster_of(conflicts, fanout=32)
     counts = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "held_bytes_of", "_use_of")
     commands = [["ECHO", "between"], ["INCR", "b:n"]] * 450
