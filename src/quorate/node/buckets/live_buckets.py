@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -28,12 +28,10 @@ from quorate.dynamo.versions.record import Context
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_UNCHANGED
+from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import COMMIT, GUARD, NO_VERSION, PREPARE, RESERVE, is_ordinary
-
-if TYPE_CHECKING:
-    from quorate.node.crdt.key_queues import WaitingRequest
 
 Reply = Callable[[Any], None]
 

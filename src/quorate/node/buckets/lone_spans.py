@@ -5,17 +5,15 @@ A span reaches the disk no later than its first write, so no crash separates the
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from quorate.base.node_ports import Ports
+from quorate.dynamo.versions.storage import Storage
 from quorate.node.buckets.late_write_rules import SPAN_MS, Span, joined, thinned
 from quorate.node.membership.view import NodeView
 from quorate.storage.documents import load_whole, sealed
-
-if TYPE_CHECKING:
-    from quorate.node.storage import NodeStorage
 
 SPANS_KEY: Final = b"lone spans"
 NEW_ACTORS_MAX: Final = 8
@@ -25,7 +23,7 @@ NEW_ACTORS_MAX: Final = 8
 class LoneSpans:
     """Keeps the spans of lone writes in memory and on disk, until their writes are rescued."""
 
-    def __init__(self, ports: Ports, view: NodeView, storage: NodeStorage) -> None:
+    def __init__(self, ports: Ports, view: NodeView, storage: Storage) -> None:
         self._clock = ports.clock
         self._view = view
         self._storage = storage

@@ -1,4 +1,9 @@
-"""What a node says about itself and the cluster.
+"""What a node reports about itself and the cluster: status, readiness, sizes, hot keys and slow commands.
+
+Read `inspection` first, which builds the document behind `quorate status`. `documents` has the types of such documents.
+
+Invariants: a report changes no value, and names the members that did not answer or fails without them. Long work is
+divided into short steps.
 
 Pure modules: `activity`, `bucket_sizes`, `command_log`, `compaction`, `documents`, `key_counts`, `key_summary`,
 `local_control`, `messages`.

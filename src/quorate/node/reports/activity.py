@@ -1,6 +1,6 @@
-"""What is hot, large or slow in a cluster, and its last hour: the documents, and the interface that gives them.
+r"""The documents that show a cluster's hot keys, large keys, slow commands and last hour.
 
-Names and arguments are text, with `\\xNN` for bytes that are not UTF-8. Only admins may see these documents.
+Names and arguments are text, with `\xNN` for bytes that are not UTF-8. Only admins may see these documents.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ EVENTS_MAX: Final = 100
 
 
 class HotKey(msgspec.Struct, frozen=True):
-    """Rates are estimates for the last minute."""
+    """A frequently used key. Its rates are estimates for the last minute."""
 
     bucket: str
     key: str
@@ -28,7 +28,7 @@ class HotKey(msgspec.Struct, frozen=True):
 
 
 class LargeKey(msgspec.Struct, frozen=True):
-    """The size is that of `MEMORY USAGE`."""
+    """A large key, with the size that `MEMORY USAGE` reports."""
 
     bucket: str
     key: str
@@ -60,7 +60,7 @@ class TopDocument(msgspec.Struct, frozen=True):
 
 
 class Point(msgspec.Struct, frozen=True):
-    """One node during the five seconds before `unix_ms`. A latency is null if there were no requests."""
+    """The figures of one node for the five seconds before `unix_ms`. A latency is null if there were no requests."""
 
     unix_ms: int
     gets_per_s: float
@@ -96,7 +96,7 @@ class LastBackup(msgspec.Struct, frozen=True):
 
 
 class NodeHistory(msgspec.Struct, frozen=True):
-    """What one node keeps in memory about its past."""
+    """The recent figures, log lines and last backup that one node keeps in memory."""
 
     points: list[Point]
     events: list[Event]
@@ -112,7 +112,7 @@ class HistoryDocument(msgspec.Struct, frozen=True):
 
 
 class Activity(Protocol):
-    """Asks all members. Each call replies once, without the members that do not answer in time."""
+    """Collects activity from all members. Each call replies once, without the members that do not answer in time."""
 
     def top(self, reply: Callable[[TopDocument], None]) -> None: ...
 
@@ -124,7 +124,7 @@ def text_of(raw: bytes) -> str:
 
 
 def merged_top(parts: Mapping[str, TopDocument], missing: list[str]) -> TopDocument:
-    """Each request is sampled by one node, so rates add up. Several replicas may report one large key."""
+    """Combine the documents of all nodes. Rates are added, because each request is sampled by only one node."""
     hot: dict[tuple[str, bytes], HotKey] = {}
     large: dict[tuple[str, bytes], LargeKey] = {}
     for part in parts.values():

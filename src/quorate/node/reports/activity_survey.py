@@ -45,7 +45,7 @@ class ActivityReports:
         self._peers.dispatch.register({ActivityAsk: self._on_ask, ActivityReply: self._peers.dispatch.on_reply})
 
     def end_period(self) -> None:
-        """Call this every `STEP_MS`."""
+        """End a period of sampling. Call this every `STEP_MS`."""
         self._traffic.end_period(self._ports.clock.monotonic_ms())
         run(self._large_keys.check_grown(), lambda _: None)
 
@@ -60,7 +60,7 @@ class ActivityReports:
         run(self._gather(NodeHistory, False, since_ms), lambda parts: reply(HistoryDocument(now_ms, *parts)))
 
     async def _gather(self, kind: type[T], top: bool, since_ms: int) -> tuple[dict[str, T], list[str]]:
-        """The parts by node, and the nodes that sent none."""
+        """Ask all members for their part. Returns the parts by node name, and the names of the nodes that sent none."""
         view, peers = self._view, self._peers
         asked = [one for one in view.other_numbers if peers.usable(one)]
 

@@ -1,13 +1,11 @@
 """Estimates the keys and bytes of buckets, page by page (`node.reports.bucket_sizes`).
 
-Every member in reach counts the partitions of which it is the first replica in reach, and the node that was asked adds
-the figures. A member merges its partitions in the order of their stored buckets, so a page costs one seek for each
-of them, and one for each partition of each bucket on it.
+Each reachable member counts the partitions of which it is the first reachable replica, and the node that was asked adds
+the figures. A member reads its partitions side by side in the order of their buckets, so a page costs one seek for each
+partition, and one more for each bucket in it.
 
 In a large bucket, a member decodes only the first records to find the share of live keys, and counts only the first
-partitions. It assumes that its other partitions with records of the bucket hold as many.
-
-Rejected: exact counters (every write would pay for them, and expiry would not change them).
+partitions. It assumes that its other partitions hold as many. Exact counters would cost every write, and miss expiries.
 """
 
 from __future__ import annotations
@@ -40,14 +38,14 @@ from quorate.node.versions.algebra import live_siblings
 from quorate.storage.envelope import unpack
 
 DECODED_MAX: Final = 4_000
-"""Records of one bucket that a member decodes."""
+"""The most records of one bucket that a member decodes."""
 COUNTED_MAX: Final = 20_000
 COUNTED_BYTES_MAX: Final = 64 * MIB
-"""After so many records or bytes of one bucket, a member begins no further partition."""
+"""After this many bytes of one bucket, or `COUNTED_MAX` records, a member estimates its remaining partitions."""
 CHUNK_RECORDS: Final = 256
-"""The work of one turn of the event loop."""
+"""The number of records that are read in one iteration of the event loop."""
 SEEK_RECORDS: Final = 32
-"""What a seek counts for, with the tally of the small bucket that it may find."""
+"""The cost of a seek in records, including the tally of the small bucket that it may find."""
 PAGE_MS: Final = 500
 TIMEOUT_MS: Final = 4_000
 RUNNING_MAX: Final = 16
@@ -76,13 +74,13 @@ class _Tally:
                 self.live_bytes += size_bytes + in_pages
 
     def skips(self) -> bool:
-        """True if enough is counted. The next partition is then estimated."""
+        """True if enough has been counted. The partition that would come next is then recorded as skipped."""
         suffices = self.records >= COUNTED_MAX or self.size_bytes >= COUNTED_BYTES_MAX
         self.skipped += suffices
         return suffices
 
     def estimate(self) -> tuple[int, int]:
-        """(keys, bytes)"""
+        """The estimated number of live keys and of their bytes."""
         if not self.live:
             return 0, 0
         scale = 1 + self.skipped / self.partitions
@@ -90,16 +88,16 @@ class _Tally:
         return round(scale * keys), round(scale * self.size_bytes * self.live_bytes / self.decoded_bytes)
 
     def lifetimes(self) -> tuple[int, int]:
-        """(keys that have a lifetime, the mean time that they have left)"""
+        """The estimated number of keys with a TTL, and their mean remaining milliseconds."""
         return round(self.estimate()[0] * self.expiring / self.live), self.ttl_ms // max(1, self.expiring)
 
 
 def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
-    """(the key's expiry, or None if a read finds nothing; the bytes that it has in pages)"""
+    """The key's expiry (None if a read would find nothing), and the bytes that it has in pages."""
     try:
         record = decode_record(unpack(key, stored)[2])
     except (DamagedRecord, msgspec.DecodeError):
-        return 0, 0  # Another replica probably has it.
+        return 0, 0  # Count it as live: another replica probably has it.
     if record.elements:
         found = key_epoch_of(record, now_ms)
         return found.expiry_ms if found.lives else None, member_bytes(record)
@@ -116,12 +114,12 @@ def _added(one: BucketSize, other: BucketSize | None) -> BucketSize:
 
 
 def _position(stored: bytes) -> bytes:
-    """Where a stored bucket begins in each partition."""
+    """The bytes that follow the partition number in all storage keys of a stored bucket."""
     return bytes([len(stored)]) + stored
 
 
 class BucketCensus:
-    """Of one node."""
+    """Collects pages of bucket sizes from all members, and counts this node's share."""
 
     def __init__(self, node: NodeContext) -> None:
         self._ports = node.ports
@@ -134,7 +132,7 @@ class BucketCensus:
         self._peers.dispatch.register({CensusAsk: self._on_ask, CensusReply: self._peers.dispatch.on_reply})
 
     def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
-        """See `node.store.ClusterAdmin.bucket_sizes`."""
+        """Reply with one page of sizes, as described for `node.store.ClusterAdmin.bucket_sizes`."""
         try:
             after = bytes.fromhex(request.cursor)
         except ValueError:
@@ -174,7 +172,7 @@ class BucketCensus:
             live, upto = live[:limit], _position(live[limit - 1])
         placements = [placement for bucket in view.listed(only) for placement in bucket.placements]
         complete = all(any(member in replies for member in placement.all_replicas) for placement in placements)
-        await pause(self._ports, 0)  # The caller encodes the page in a turn of its own.
+        await pause(self._ports, 0)  # Let other requests run before the caller encodes the page.
         return SizesPage([sums[one] for one in live], upto[1:].hex(), complete)
 
     def _on_ask(self, member: int, message: CensusAsk, age_ms: float) -> None:
@@ -199,7 +197,7 @@ class BucketCensus:
             run(counted(), reply)
 
     async def _sizes(self, ask: CensusAsk) -> CensusReply:
-        """Raises `StorageError`."""
+        """Count this node's share of one page. Raises `StorageError`."""
         clock, table = self._ports.clock, self._view.bucket_epochs
         ends_ms = clock.monotonic_ms() + PAGE_MS
         start, end = prefix_end(_position(ask.after)) if ask.after else b"", b"\xff"
@@ -268,7 +266,7 @@ class BucketCensus:
             await self._seek(heads, partition, start[2:], end)
 
     def _count_chunk(self, prefix: bytes, start: bytes, end: bytes, tally: _Tally) -> bytes:
-        """Where to continue, within `prefix` or after it; empty: there are no more records."""
+        """Count one chunk. Returns the key at which to continue, within `prefix` or after it, or empty at the end."""
         now_ms, bytes_max = self._ports.clock.wall_ms(), tally.size_bytes + SCAN_CHUNK_BYTES
         for key, stored in self._ports.engine.scan(Space.DATA, start, end):
             if not key.startswith(prefix):

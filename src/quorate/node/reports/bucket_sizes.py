@@ -1,4 +1,4 @@
-"""Estimates of how many keys and bytes each bucket holds: the request, and its pages."""
+"""The requests for the sizes of buckets and for exact counts of keys, and their results."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ BUCKETS_PER_PAGE_MAX: Final = 1_000
 
 class SizesRequest(msgspec.Struct, frozen=True):
     bucket: bytes = b""
-    """Only this one; empty: all."""
+    """The only bucket to report, or empty for all."""
     cursor: str = ""
-    """Opaque; empty: from the beginning."""
+    """The cursor of the previous page, or empty for the first page."""
     limit: int = BUCKETS_PER_PAGE_MAX
 
 
 class BucketSize(msgspec.Struct, frozen=True):
     name: bytes
     keys: int
-    """Keys that a read finds. Exact for a small bucket whose replicas agree."""
+    """The number of keys that a read would find. It is exact for a small bucket whose replicas agree."""
     size_bytes: int
-    """Of one copy of these keys and their records, before compression."""
+    """The size of one copy of these keys and their records, before compression."""
     expiring: int = 0
-    """How many of the keys have a lifetime."""
+    """The number of keys that have a TTL."""
     mean_ttl_ms: int = 0
-    """The time that those have left, on average."""
+    """The mean remaining TTL of the keys that have one."""
 
 
 class SizesPage(msgspec.Struct, frozen=True):
     buckets: list[BucketSize]
-    """Those that hold keys, in no useful order. A page may be short or empty, and still have a cursor."""
+    """The buckets that hold keys, in no useful order. A page may be short or empty, and still have a cursor."""
     cursor: str
-    """Where the next page begins; empty: this was the last."""
+    """Where the next page begins; empty on the last page."""
     complete: bool = True
     """False if no replica of some partition was asked. Its keys are then missing from the figures."""

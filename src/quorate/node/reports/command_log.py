@@ -14,11 +14,11 @@ ENTRIES_MAX: Final = 1_024
 ARGUMENTS_MAX: Final = 32
 ARGUMENT_BYTES_MAX: Final = 128
 DIRECT_INTERVAL_MS: Final = 250
-"""An overloaded node answers all gets and puts slowly. It logs one of them in this time, unless the threshold is 0."""
+"""At most one slow get or put is logged in this time, unless the threshold is 0. Under overload all are slow."""
 SLOWEST_KEPT_MS: Final = 3_600_000
 DIRECT: Final = ("get", "set", "kv.get", "kv.put", "kv.del")
 SECRET: Final = ("auth", "hello", "acl", "config", "kv.user", "kv.secret", "kv.restore")
-"""Their arguments may hold passwords, and are never logged."""
+"""The commands whose arguments may hold passwords, and are never logged."""
 
 
 class Usage:
@@ -27,18 +27,18 @@ class Usage:
     def __init__(self, name: str, waits: bool, operates: bool) -> None:
         self.name = name
         self.direct = name in DIRECT
-        """It is too cheap for clock readings of its own, and shares those of its pipeline."""
+        """True if the command is too cheap to read the clock itself, and shares the readings of its pipeline."""
         self.waits = waits
-        """It may wait on purpose, so its duration means nothing."""
+        """True if the command may block on purpose, so that its duration means nothing."""
         self.operates = operates
-        """It is an operator's command. These often wait for all members, and would fill the log."""
+        """True for an operator's command. These often wait for all members, and would fill the log."""
         self.calls = 0
         self.failed = 0
         self.rejected = 0
         self.total_ms = 0.0
         self.logged_ms = 0
         self.slowest: SlowCommand | None = None
-        """A flood of other slow commands does not displace it."""
+        """The command's slowest recent call, kept here so that a flood of other slow commands cannot displace it."""
 
 
 class SlowCommand:
@@ -54,7 +54,7 @@ class SlowCommand:
 
 
 def shortened(arguments: list[bytes]) -> list[bytes]:
-    """Cut as Redis cuts the arguments in its log."""
+    """Truncate a command's arguments as Redis does in its slow log."""
     kept = arguments if len(arguments) <= ARGUMENTS_MAX else arguments[: ARGUMENTS_MAX - 1]
     shown: list[bytes] = []
     for one in kept:
@@ -66,19 +66,19 @@ def shortened(arguments: list[bytes]) -> list[bytes]:
 
 
 class CommandLog:
-    """Of one node. All its interfaces share it."""
+    """The command statistics and the slow log of one node. All its protocols share them."""
 
     def __init__(self) -> None:
         self.usages: dict[str, Usage] = {}
         self.slow_ms = SLOW_US_DEFAULT / 1000
-        """Commands that take this long are logged. Negative: none is."""
+        """Commands that take at least this long are logged. A negative value logs none."""
         self.entries_max = ENTRIES_DEFAULT
         self.entries: deque[SlowCommand] = deque()
-        """The newest first."""
+        """The slow log, newest first."""
         self._next_number = 0
 
     def usage(self, name: str, waits: bool, operates: bool = False) -> Usage:
-        """`name` must come from a fixed table, not from a client."""
+        """The figures of the command `name`, which must come from a fixed table and not from a client."""
         found = self.usages.get(name)
         if found is None:
             found = Usage(name, waits, operates)

@@ -1,14 +1,14 @@
-"""When a node rewrites its files to give back disk space, and what it offers to `quorate compact`.
+"""Decides when a node compacts its files to free disk space.
 
-The engine merges files as they are written, by their sizes. A tombstone or a removal is small whatever it replaces, and
-an idle node writes nothing, so the engine alone would keep garbage for ever. Two signs start a compaction:
+The engine merges files by their sizes as they are written. A removal is small whatever it removes, and an idle node
+writes nothing, so the engine alone would keep garbage for ever. Either of two signs starts a compaction:
 
 - Removals are a large share of the engine's entries. This finds collected tombstones, dropped buckets, delivered hints
   and partitions that have moved away, within seconds.
 - The files are much larger than the records that a sweep has just counted. This finds large values that were replaced.
 
-Either sign suggests that a fixed share of the files is garbage, so the work is proportional to what was removed. If a
-compaction frees little, as when small keys come and go beside large ones, the next one needs a stronger sign.
+Both mean that a fixed share of the files is garbage, so the work is proportional to what was removed. If a compaction
+frees little, the next one needs a stronger sign.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ REMOVALS_SHARE_MAX: Final = 0.2
 FILES_TO_RECORDS_MAX: Final = 1.5
 FREED_SHARE_MIN: Final = 0.1
 REMOVAL_WORTH_BYTES: Final = 4 * KIB
-"""After a compaction that freed less than that share, each removal pays for rewriting only this much."""
+"""After a compaction that freed little, the next one needs a removal for every this many bytes of files."""
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """What a store takes on its disk."""
+    """The disk usage of a store, as its engine reports it."""
 
     table_bytes: int = 0
     log_bytes: int = 0
     entries: int = 0
-    """All versions of all keys, and removals."""
+    """The number of entries in the files, including old versions and removals."""
     removals: int = 0
     writes: int = 0
-    """Grows with each key that is written or removed."""
+    """A counter that grows with each key that is written or removed."""
 
     @property
     def disk_bytes(self) -> int:
@@ -43,12 +43,12 @@ class Usage(msgspec.Struct, frozen=True):
 
 
 class Room(msgspec.Struct, frozen=True):
-    """The file system of a store."""
+    """The size and the free space of the file system that holds a store."""
 
     disk_bytes: int
     free_bytes: int
     needed_bytes: int
-    """What a flush and the largest merge may write before they delete their input."""
+    """The space that a flush and the largest merge may write before they delete their input."""
 
 
 class CompactionPolicy:
@@ -57,12 +57,12 @@ class CompactionPolicy:
     def __init__(self) -> None:
         self._record_bytes: int | None = None
         self._overhead_bytes = 0
-        """By how much the files exceeded the records after a compaction. Another one would not free this."""
+        """By how much the files exceeded the records after the last compaction. Another one would not free this."""
         self._oversized = False
         self._freed_little = False
 
     def on_sweep(self, record_bytes: int, usage: Usage) -> None:
-        """A sweep has just found records of this size."""
+        """Compare the size of the files with `record_bytes`, the size of all records that a sweep has just read."""
         self._record_bytes = record_bytes
         self._overhead_bytes = min(self._overhead_bytes, max(0, usage.table_bytes - record_bytes))
         allowed_bytes = FILES_TO_RECORDS_MAX * (record_bytes + self._overhead_bytes) + COMPACTION_GARBAGE_BYTES_MIN
@@ -89,7 +89,7 @@ class Compactions(Protocol):
     """One node's side of `quorate compact`."""
 
     def request(self) -> None:
-        """Compact all that is stored by now, in the background."""
+        """Begin to compact everything that is stored now, in the background."""
         ...
 
     def progress(self) -> dict[str, Any]:

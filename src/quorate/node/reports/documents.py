@@ -1,8 +1,6 @@
-"""The documents in which a cluster tells of itself, as types: what `node.store.Store` answers and the OpenAPI document
-describes.
+"""The types of the documents in which a cluster reports on itself. The OpenAPI description is generated from them.
 
-The node makes them and the interfaces pass them on as they are, so they may have more fields than stand here; a newer
-node adds some, and no reader should mind.
+Documents are passed on as the node made them, and a newer node may add fields. Readers must ignore unknown fields.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from quorate.node.membership.plans.risks import Risk
 
 
 class MemberStatus(Member, frozen=True, kw_only=True):
-    """A member, and what it says about itself."""
+    """A member, with its own report."""
 
     tokens: int
     report: dict[str, Any]
@@ -36,12 +34,12 @@ class ClusterDocument(msgspec.Struct, frozen=True):
     """The newest formats that nodes may store and send. `quorate level raise` raises it after an upgrade."""
     warnings: list[Risk] = []
     regions: list[dict[str, Any]] = []
-    """Where there are several: `region`, `nodes`, how many are `up`, and by the name of each other region how far it is
-    `behind`: `delay_ms` until it has a write, and the `hints` that wait for it, for `hints_s` seconds."""
+    """With several regions, one entry for each: `region`, `nodes`, how many are `up`, and how far it is `behind` each
+    other region. That is the `delay_ms` of a write, the `hints` that wait for it, and their age in `hints_s`."""
 
 
 class RingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Who owns which partition, for readers. `owners[p]` is the number of the member that owns partition p."""
+    """The owner of each partition. `owners[p]` is the number of the member that owns partition p."""
 
     cluster_id: str
     version: int
@@ -49,11 +47,11 @@ class RingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     members: list[Member]
     owners: list[int]
     further: dict[str, list[int]] = {}
-    """With several regions: the owners in each but the first, which `owners` are of."""
+    """With several regions, the owners in each region but the first. `owners` has those of the first."""
 
 
 class MemberDocument(Member, frozen=True, kw_only=True):
-    """A member, and what its peer thinks of it."""
+    """A member, with its state as the answering node sees it."""
 
     owns: int
     state: str
@@ -65,7 +63,7 @@ class MemberDocument(Member, frozen=True, kw_only=True):
 
 
 class MembersDocument(msgspec.Struct, frozen=True):
-    """Who belongs to the cluster, who would like to, and who has left."""
+    """The members of the cluster, the nodes that are waiting to join, and those that have left."""
 
     ring_version: int
     members: list[MemberDocument]
@@ -74,8 +72,7 @@ class MembersDocument(msgspec.Struct, frozen=True):
 
 
 class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The change of members or of buckets' n, r and w that is under way; without one `plan` is null and the rest is not
-    there."""
+    """The running change of members, or of buckets' n, r and w. If there is none, `plan` is null."""
 
     ring_version: int
     forced: int
@@ -86,29 +83,29 @@ class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     leaving: list[str] = []
     stopped: list[str] = []
     buckets: list[dict[str, Any]] = []
-    """Whose n, r and w change: `bucket` (null: the defaults), `before` and `after`."""
+    """The buckets whose n, r or w change: `bucket` (null for the defaults), `before` and `after`."""
     waiting: list[str] = []
     blocked: list[str] = []
-    """What the change cannot end without, and the way out."""
+    """What prevents the change from finishing, and how to resolve it."""
     warnings: list[str] = []
-    """In the answer to a force: what is lost, and which buckets refuse requests until an operator acts."""
+    """In the reply to a force: what is lost, and which buckets refuse requests until an operator acts."""
     losses: list[Loss] = []
-    """In the answer to a force: the buckets that lose data."""
+    """In the reply to a force: the buckets that lose data."""
     members: list[dict[str, Any]] = []
-    """`name`, `confirmed` (ring version), `filled` (null: it need not be), `partitions` to be filled,
-    `partitions_left`, `received_records`, `received_bytes`, `bytes_per_s`, `seconds_left` (null: unknown),
-    `waits_for`."""
+    """The progress of each member: `name`, `confirmed` (ring version), `filled` (null if it needs no data),
+    `partitions`, `partitions_left`, `received_records`, `received_bytes`, `bytes_per_s`, `seconds_left` (null if
+    unknown) and `waits_for`."""
 
 
 class HomeHints(msgspec.Struct, frozen=True):
-    """What is kept for one member."""
+    """The number and size of the hints for one member."""
 
     hints: int
     bytes: int
 
 
 class KeptHints(msgspec.Struct, frozen=True):
-    """What one node keeps for others, by name."""
+    """The hints that one node holds, by the name of the member that they are for."""
 
     bytes: int
     bytes_max: int
@@ -116,28 +113,28 @@ class KeptHints(msgspec.Struct, frozen=True):
 
 
 class HintsDocument(msgspec.Struct, frozen=True):
-    """Writes that nodes keep for others that could not be reached."""
+    """The writes that nodes hold for replicas which could not be reached."""
 
     hints: int
     bytes: int
     nodes: dict[str, KeptHints | None]
-    """By holder; null if it did not answer."""
+    """The hints on each node; null if it did not answer."""
     homes: dict[str, HomeHints]
-    """What is kept for each, in all."""
+    """The total of the hints for each member."""
 
 
 class Measurements(msgspec.Struct, frozen=True):
-    """Answers of other replicas that one node has timed."""
+    """The number of replies from other replicas that one node has timed."""
 
     writes: int
     reads: int
     needed: int
-    """Of writes, before anything is said."""
+    """The number of timed writes that an estimate needs."""
     window_s: float
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Quantiles in milliseconds."""
+    """Quantiles of the time that a request waits, in milliseconds."""
 
     p50: float
     p99: float
@@ -145,7 +142,7 @@ class Wait(msgspec.Struct, frozen=True):
 
 
 class Within(msgspec.Struct, frozen=True):
-    """After so many milliseconds that share of reads is fresh."""
+    """The milliseconds after a write within which 99%, 99.9% and 99.99% of reads see it."""
 
     p99: float
     p999: float
@@ -153,26 +150,26 @@ class Within(msgspec.Struct, frozen=True):
 
 
 class Freshness(msgspec.Struct, frozen=True):
-    """What one R and W would mean."""
+    """The freshness and latency that one combination of R and W would give."""
 
     r: int
     w: int
     current: bool
-    """The bucket has these."""
+    """True if the bucket has this R and W now."""
     certain: bool
-    """R + W > N: every read sees every acknowledged write, as long as no fallback replaces a replica."""
+    """True if R + W > N: every read sees every acknowledged write, unless a fallback replaces a replica."""
     fresh: list[float]
     """The share of reads that see a write, for each of `times_ms` after its acknowledgement."""
     fresh_elsewhere: list[float]
-    """The same of reads by other replicas than the one that took the write."""
+    """Like `fresh`, but only for reads that another replica coordinates than the one that took the write."""
     fresh_within_ms: Within
     read_wait_ms: Wait | None
-    """For the other replicas; null: no reads were measured."""
+    """How long a read waits for other replicas; null if no reads were measured."""
     write_wait_ms: Wait
 
 
 class StalenessDocument(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How soon reads see writes, by what this node has measured; what follows `reason` is only there if it is ready."""
+    """How soon reads see writes, by this node's measurements. The fields after `reason` are present only if `ready`."""
 
     bucket: str | None
     seen_by: str
@@ -186,17 +183,18 @@ class StalenessDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     computed_s_ago: float = 0.0
     trials: int = 0
     resolution: float = 0.0
-    """A share above 1 - resolution is to be read as "more than that"."""
+    """The smallest share that the measurements can resolve. A share above 1 - resolution means only "more than
+    that"."""
     region: str = ""
     """With several regions, all figures are about reads and writes within this one."""
     regions: dict[str, dict[str, Any]] = {}
-    """Of each other region, how far it is behind, as in `ClusterDocument`."""
+    """How far each other region is behind, as in `ClusterDocument`."""
     times_ms: list[float] = []
     configurations: list[Freshness] = []
 
 
 class WhereDocument(msgspec.Struct, frozen=True):
-    """Where a key lives, and what each replica holds of it right now."""
+    """The replicas of a key, and what each of them holds now."""
 
     bucket: str
     key: str
@@ -208,51 +206,51 @@ class WhereDocument(msgspec.Struct, frozen=True):
 
 
 class RepairDocument(msgspec.Struct, frozen=True):
-    """How far the pass of anti-entropy that was begun last on this node has come."""
+    """The progress of the last repair that was started on this node."""
 
     state: str
 
 
 class PlanDocument(msgspec.Struct, frozen=True):
-    """What a change of membership would do. `commit` it with its id, which holds for this version of the ring."""
+    """What a change of membership would do. `commit` it with its id, which is valid for this version of the ring."""
 
     id: str
     kind: str
     joining: list[dict[str, Any]]
-    """Names and ids of those that would become members."""
+    """The names and ids of the nodes that would become members."""
     leaving: list[dict[str, Any]]
     ring_version: int
     partitions_moved: int
-    """Those that get another owner."""
+    """The number of partitions that get another owner."""
     fewest_moves: int
-    """How many must at least."""
+    """The least number of partitions that any such plan would move."""
     copies: int
-    """Of partitions that are made."""
+    """The number of copies of partitions that would be made."""
     bytes: int
-    """About how much that is."""
+    """The estimated size of those copies."""
     flows: list[dict[str, Any]]
-    """`from`, `to` and how many `partitions`."""
+    """The transfers between members: `from`, `to` and the number of `partitions`."""
     members: list[dict[str, Any]]
-    """`name`, `weight`, and what it owns and copies before and after."""
+    """Each member's `name` and `weight`, and the partitions that it owns and stores before and after."""
     warnings: list[str]
     blocked: list[str] = []
     """Why the change could not finish now, and what to do first."""
     consequences: list[str] = []
-    """Of a region that comes or goes: what happens to its data and its clients."""
+    """If a region is added or removed, what happens to its data and its clients."""
     losses: list[Loss] = []
     """The buckets that lose data with members that have stopped for good."""
 
 
 def hints_document(status: dict[str, Any]) -> dict[str, Any]:
-    """What the document of `Store.status` says about hints, as a `HintsDocument`.
+    """Extract a `HintsDocument` from the document of `Store.status`.
 
-    The figures come from the holders, so one that does not answer is null: what it keeps is not counted as nothing.
+    A node that did not answer is null, so that its hints are not mistaken for none.
     """
     nodes = {member["name"]: member["report"].get("hints") for member in status["members"]}
     homes: dict[str, dict[str, int]] = {}
     for kept in nodes.values():
-        for home, count in (kept["homes"] if kept else {}).items():
-            total = homes.setdefault(home, {"hints": 0, "bytes": 0})
+        for name, count in (kept["homes"] if kept else {}).items():
+            total = homes.setdefault(name, {"hints": 0, "bytes": 0})
             total["hints"] += count["hints"]
             total["bytes"] += count["bytes"]
     in_all = {what: sum(total[what] for total in homes.values()) for what in ("hints", "bytes")}

@@ -1,4 +1,4 @@
-"""What people ask a node: the state of the cluster as it sees it, and what each replica holds of one key."""
+"""Answers operators' questions: the state of the cluster, and what each replica holds of one key."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ from quorate.node.store import Admin
 from quorate.storage.envelope import digest_of
 
 AWAY_MS: Final = 60_000.0
-"""A member that cannot be reached for so long may be lost. A restart takes less."""
+"""A member that is unreachable for this long is reported as possibly lost. A restart takes less."""
 EARLIER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
-"""Of counters that the first release called differently. Reports have them under both names."""
+"""The names that some counters had in the first release. Reports include both names."""
 ELEMENT_TYPES: Final = {
     COUNTER: "counter",
     HASH: "hash",
@@ -45,7 +45,7 @@ _STATES: Final = {int(Status.OK): "holds", int(Status.NOT_READY): "being filled"
 
 
 class Inspection:
-    """Status and where."""
+    """Builds the documents behind `quorate status` and `quorate where`."""
 
     def __init__(
         self,
@@ -76,13 +76,13 @@ class Inspection:
         self._started_ms = node.ports.clock.monotonic_ms()
         self._risks: list[Risk] = []
         self._risks_of = -1
-        """The ring version that they were worked out for."""
+        """The ring version for which `_risks` was computed."""
         node.peers.dispatch.register(
             {StatusRequest: self._on_status_request, StatusReply: node.peers.dispatch.on_reply}
         )
 
     def report(self) -> dict[str, Any]:
-        """This node about itself."""
+        """This node's report about itself."""
         now_ms = self._ports.clock.monotonic_ms()
         state = "fenced" if self._read_only_mode.no_growth else "up" if self._view.is_member else "left"
         reason = self._read_only_mode.no_growth
@@ -130,26 +130,26 @@ class Inspection:
         }
 
     def _free_fraction(self) -> float:
-        """0 if the disk is gone: nothing can be stored on it."""
+        """The free share of the disk; 0 if the disk is gone."""
         try:
             return round(self._ports.engine.free_fraction(), 4)
         except StorageError:
             return 0.0
 
     def hints(self) -> dict[str, Any]:
-        """What this node keeps for others, by the name of the home."""
-        write_replicas = {
-            self._peers.names([home])[0]: {"hints": count.hints, "bytes": count.size_bytes}
-            for home, count in sorted(self._storage.hints.by_replica.items())
+        """The hints that this node holds, by the name of the replica that they are for."""
+        by_name = {
+            self._peers.names([replica])[0]: {"hints": count.hints, "bytes": count.size_bytes}
+            for replica, count in sorted(self._storage.hints.by_replica.items())
         }
         return {
             "bytes": self._storage.hints.size_bytes,
             "bytes_max": self._ports.options.hints_bytes_max,
-            "homes": write_replicas,
+            "homes": by_name,
         }
 
     def _peers_document(self) -> dict[str, Any]:
-        """This node's opinion of each other member, with the reason for it."""
+        """The state of each other member according to this node's failure detector, with the reason."""
         peers = {}
         for number in self._view.other_numbers:
             opinion = self._peers.detector.view(number, self._ports.clock.monotonic_ms())
@@ -161,7 +161,7 @@ class Inspection:
         return peers
 
     def status(self, reply: Callable[[Admin], None]) -> None:
-        """Every member with its report, or with the reason why there is none."""
+        """Reply with the report of every member, or with the reason why it sent none."""
 
         def done(answers: Answers) -> None:
             members = []
@@ -212,7 +212,7 @@ class Inspection:
         """What the loss of one host could cost (`node.membership.plans.risks`), with what to do about it."""
         view = self._view
         if not view.serves:
-            return []  # By an old ring.
+            return []  # This node's ring may be outdated.
         if self._risks_of != view.version:
             self._risks_of, self._risks = view.version, risks(view.metadata, view.joint)
         hollow = [member["name"] for member in members if member["report"].get("partitions_being_filled")]
@@ -236,7 +236,7 @@ class Inspection:
         }
         names |= {name: True for name in self._peers.names(away) if name not in reached}
         lost = [member["number"] for member in members if member["name"] in names]
-        # A member whose copies are not whole does not remember its votes.
+        # A bootstrapping member may have lost its votes on the ring.
         voting = [report for report in reports if report["state"] == "up" and not report.get("partitions_being_filled")]
         majority = 2 * len(voting) > len(members)
         if not lost or (majority and self._view.ring.transition is not None):
@@ -250,17 +250,15 @@ class Inspection:
         self._ports.transport.send(member, StatusReply(message.id, msgspec.json.encode(self.report())))
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin], None]) -> None:
-        """Slot, partition, preference list, and every replica's record."""
+        """Reply with a key's slot, partition and preference list, and with each replica's record."""
         partition, placement = self._node.place(self._view.bucket(bucket), bucket, key)
         stored_key = storage_key(partition, self._view.bucket_epochs.live(bucket), key)
-        write_replicas, region_of = (
-            tuple(dict.fromkeys((*placement.write_replicas, *placement.all_replicas))),
-            self._view.region_of,
-        )
+        members = tuple(dict.fromkeys((*placement.write_replicas, *placement.all_replicas)))
+        region_of = self._view.region_of
 
         def done(answers: Answers) -> None:
             replicas = []
-            for number in write_replicas:
+            for number in members:
                 held = self._describe(answers[number]) if number in answers else {"state": "no answer"}
                 region = {"region": region_of[number]} if region_of else {}
                 replicas.append({"node": self._view.names[number], **region, **held})
@@ -279,7 +277,7 @@ class Inspection:
             )
 
         timeout_ms = self._ports.options.request_timeout_ms // 2
-        others = [number for number in write_replicas if number != self._ports.number]
+        others = [number for number in members if number != self._ports.number]
         timeout_ms += int(self._peers.patience_ms(others))
         gather = GatherOperation(self._peers, timeout_ms, done)
         if placement.stores:
@@ -329,7 +327,7 @@ class Inspection:
 
 
 def _describe_elements(record: Record) -> list[dict[str, Any]]:
-    """How many there are of each type. A counter has one for each node that has added to it."""
+    """The number of a record's elements of each type. A counter has one for each node that has added to it."""
     return [
         {
             "type": name,

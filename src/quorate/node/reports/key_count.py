@@ -1,9 +1,9 @@
-"""Counts keys exactly, without sending them: each partition is counted at one replica, the nearest to the asker.
+"""Counts keys exactly without sending them. Each partition is counted on the replica nearest to the asking node.
 
-One replica has all keys only if it lacks no writes. So there is no count while a member is being filled, receives
-hints, or partitions move. The caller then lists the keys with a quorum.
+A single replica has all keys only if it lacks no writes. So there is no count while a member bootstraps or receives
+hints, or while partitions move. The caller then lists the keys with a quorum.
 
-A replica does not know which registers it has missed. So a majority looks at those, and must find the same keys.
+A replica does not know which `conflicts=none` writes it has missed. So a majority counts those keys, and must agree.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class _Tally:
 
 
 class KeyCount:
-    """Of one node."""
+    """Collects exact counts from all members, and counts this node's share."""
 
     def __init__(self, node: NodeContext) -> None:
         self._ports = node.ports
@@ -60,7 +60,7 @@ class KeyCount:
         self._peers.dispatch.register({CountAsk: self._on_ask, CountReply: self._peers.dispatch.on_reply})
 
     def count(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
-        """See `node.store.ClusterAdmin.count_keys`."""
+        """Reply with the number of keys, or None, as described for `node.store.ClusterAdmin.count_keys`."""
         run(self._total(request), reply)
 
     async def _total(self, request: CountRequest) -> int | None:
@@ -81,7 +81,7 @@ class KeyCount:
         return first[0]
 
     async def _of_all(self, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
-        """(keys, fingerprint)"""
+        """The sums of all members' counts and fingerprints, or None if any member cannot count."""
         found = await together(Wait(partial(run, self._of_member(member, ask, request))) for member in ask.members)
         sums = [one for one in found if one is not None]
         return None if None in found else (sum(one[0] for one in sums), sum(one[1] for one in sums))

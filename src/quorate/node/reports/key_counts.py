@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 class CountRequest(NamedTuple):
     bucket: bytes
-    """Only this one; empty: all."""
+    """The only bucket to count, or empty for all."""
     counts: Callable[[bytes], bool]
-    """True for the name of a bucket whose keys count."""
+    """Returns True for the name of each bucket whose keys should be counted."""
     is_wanted: Callable[[], bool]
-    """The count ends when this turns false."""
+    """Returns False once the caller no longer needs the result, which ends the count."""

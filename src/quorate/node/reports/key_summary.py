@@ -1,4 +1,4 @@
-"""The type, size and lifetime of a key. `MEMORY USAGE`, `quorate top` and the console all show these figures."""
+"""The type, size and TTL of a key. `MEMORY USAGE`, `quorate top` and the console all show these figures."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ class KeySummary(NamedTuple):
     type: str
     """`none`, `string`, or one of `TYPES`."""
     size_bytes: int
-    """Of one copy of the key and its values, before compression. A paged collection includes its members' versions."""
+    """The size of one copy of the key and its values, before compression. Paged collections include their versions."""
     expiry_ms: int
-    """Unix milliseconds; 0: never."""
+    """When the key expires, in Unix milliseconds; 0 means never."""
 
 
 def summary_of(key: bytes, found: GetResult) -> KeySummary:

@@ -32,11 +32,11 @@ SEARCH_REST: Final = 20
 """The next search may begin after this multiple of the duration of the last one."""
 CHECK_VALID_MS: Final = 2_000
 GROWN_BYTES_MAX: Final = 2 * MIB
-"""Read in one period of sampling."""
+"""The most bytes that are read in one period of sampling to measure keys that have grown."""
 
 
 class LargeKeys:
-    """Of one node."""
+    """Keeps the list of this node's largest keys."""
 
     def __init__(self, node: NodeContext) -> None:
         self._ports = node.ports
@@ -44,7 +44,7 @@ class LargeKeys:
         self._peers = node.peers
         self._load = node.load
         self._found: dict[bytes, KeySummary] = {}
-        """By storage key."""
+        """The largest keys found so far, by storage key."""
         self._floor_bytes = 0
         self._reach: list[int] = []
         self._streamer = RangeStreamer(node.parts)
@@ -59,7 +59,7 @@ class LargeKeys:
     async def largest(self) -> list[LargeKey]:
         """The largest keys that are known, with their present sizes. Begins a search if one is due."""
         now_ms = self._ports.clock.monotonic_ms()
-        # Other members in reach give this node other partitions to search.
+        # If other members have become reachable or unreachable, this node has other partitions to search.
         reach = [one for one in self._view.other_numbers if self._peers.usable(one)]
         if not self._searching and self._view.serves and (now_ms >= self._search_due_ms or reach != self._reach):
             self._reach = reach
@@ -88,7 +88,7 @@ class LargeKeys:
                 await pause(self._ports, 0)
 
     def _check(self, key: bytes) -> int:
-        """Returns the number of bytes read."""
+        """Measure a key again, and return the number of bytes read."""
         if self._found.pop(key, None) is not None:
             self._floor_bytes = 0
         try:

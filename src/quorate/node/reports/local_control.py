@@ -1,7 +1,7 @@
-"""Control of the nodes of a cluster on one machine, for people who want to see what faults do.
+"""The interface for injecting faults into a cluster on one machine, to see what they do.
 
-Whoever started the nodes (`quorate up`) can pause, kill, cut off and start them. A node that was started so offers it
-to its clients, and passes it on. Nowhere else is there such a thing: a node in production has nobody to ask.
+`quorate up` can pause, kill, cut off and start its nodes. A node that it has started passes such requests from clients
+on to it. Nodes that were started in any other way have no such control.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MAY_FOLLOW: dict[str, tuple[str, ...]] = {
     "cut": ("heal", "kill"),
     "ended": ("start",),
 }
-"""State → what may be done to a node in it."""
+"""The actions that are allowed in each state of a node."""
 
 
 class LocalNode(msgspec.Struct, frozen=True):
@@ -33,24 +33,25 @@ class LocalNode(msgspec.Struct, frozen=True):
 
 
 class LocalNodes(msgspec.Struct, frozen=True):
-    """All nodes that were started together; none if nobody can control them."""
+    """All nodes that `quorate up` has started together. Empty if this node was started in another way."""
 
     nodes: list[LocalNode]
 
 
 class LocalRefusal(msgspec.Struct, frozen=True):
-    """Why nothing was done."""
+    """The reason why an action was not carried out."""
 
     kind: Literal["unknown", "refused", "unavailable"]
-    """No such node; not in its state, or not by this node; the supervisor does not answer."""
+    """`unknown`: no such node. `refused`: not allowed now or from here. `unavailable`: the supervisor does not
+    answer."""
     message: str
 
 
 class LocalControl(Protocol):
-    """Who started this node, seen from it."""
+    """A node's connection to the `quorate up` process that started it."""
 
     def nodes(self, reply: Callable[[LocalNodes | LocalRefusal], None]) -> None: ...
 
     def act(self, node: str, action: LocalAction, reply: Callable[[LocalNodes | LocalRefusal], None]) -> None:
-        """Do it, and reply with how all nodes are then."""
+        """Apply `action` to a node, and reply with the new states of all nodes."""
         ...

@@ -21,11 +21,11 @@ from quorate.net.messages import PeerMessage, PeerReply
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX
 
 REPORT_BYTES_MAX: Final = 16 * MIB
-"""Of a node's report about itself. It has a row for each partition in the worst case."""
+"""The size limit of a node's report about itself, which may have a row for each partition."""
 
 
 class StatusReply(PeerMessage, frozen=True, tag=13):
-    """A node's report about itself, as JSON (`quorate.node.store.NodeReport`)."""
+    """A node's report about itself (`Inspection.report`), as JSON."""
 
     id: Count
     report: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
@@ -40,15 +40,15 @@ class StatusRequest(PeerMessage, frozen=True, tag=12):
 
 class CensusReply(PeerReply, frozen=True, tag=113):
     sizes: Annotated[list[tuple[Bucket, Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
-    """(stored bucket, keys, bytes)"""
+    """The figures of each bucket, as (stored bucket, keys, bytes)."""
     upto: BucketOrAll
-    """The last stored bucket that was looked at; empty: all were."""
+    """The last stored bucket that this reply covers; empty if it covers all."""
     lifetimes: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
-    """For each of `sizes`: (keys that have a lifetime, the mean of their milliseconds left)"""
+    """For each entry of `sizes`, the number of keys with a TTL, and their mean remaining milliseconds."""
 
 
 class CensusAsk(PeerMessage, frozen=True, tag=112):
-    """Estimate the sizes of buckets, where you are the first replica among `members`."""
+    """Asks a member to estimate the sizes of buckets, in the partitions whose first replica among `members` it is."""
 
     id: Count
     members: Numbers
@@ -62,11 +62,11 @@ class CensusAsk(PeerMessage, frozen=True, tag=112):
 
 class ActivityReply(PeerReply, frozen=True, tag=141):
     report: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
-    """JSON."""
+    """The requested document, as JSON."""
 
 
 class ActivityAsk(PeerMessage, frozen=True, tag=140):
-    """Send your part of a `TopDocument`, or else your `NodeHistory` (`node.reports.activity`)."""
+    """Asks a member for its part of a `TopDocument` if `top` is set, and otherwise for its `NodeHistory`."""
 
     id: Count
     top: bool
@@ -77,24 +77,24 @@ class ActivityAsk(PeerMessage, frozen=True, tag=140):
 
 class CountReply(PeerReply, frozen=True, tag=115):
     counts: Annotated[list[tuple[Bucket, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
-    """(stored bucket, keys)"""
+    """The number of live keys in each stored bucket."""
     next_key: KeyBegin
-    """Where to continue; empty at the end."""
+    """The storage key at which the next request continues; empty at the end."""
     fingerprint: Count
-    """The sum of the hashes of the keys of the live registers that were counted."""
+    """The sum of the hashes of the counted `conflicts=none` keys, which shows whether two replicas found the same."""
 
 
 class CountAsk(PeerMessage, frozen=True, tag=114):
-    """Count live keys exactly, where you are the nearest replica among `members`."""
+    """Asks a member to count live keys exactly, in the partitions whose nearest replica among `members` it is."""
 
     id: Count
     ring_version: Count
     members: Numbers
-    """The first is the one that asks."""
+    """The members that take part. The first is the one that asks."""
     bucket: BucketOrAll
     start: KeyBegin
-    """A storage key; empty: from the beginning."""
+    """The storage key at which to begin; empty for the first page."""
     rank: Count
-    """Above 0: look only at registers, where that many replicas are nearer."""
+    """If above 0, count only `conflicts=none` keys, in the partitions in which this many replicas are nearer."""
 
     replies = (CountReply,)

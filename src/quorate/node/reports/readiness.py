@@ -1,12 +1,11 @@
-"""Readiness: should clients use this node, or another one?
+"""Decides whether clients should use this node. Load balancers and rolling restarts wait for it to be *ready*.
 
-Load balancers send requests only to nodes that are ready, and a rolling restart goes on when the restarted node is. So
-a node that cannot serve is not ready, and neither is one that lacks writes. But a node must not judge by itself alone.
-If all nodes lack something, as after a power failure, none is better than another, and a cluster without a ready node
-serves nobody. So a node that lacks writes steps aside only while at least half of the others lack none.
+A node is not ready if it cannot serve, or if it lacks writes. But if all nodes lack some, as after a power failure,
+none is better than another, and a cluster without a ready node serves nobody. So a node that lacks writes steps aside
+only while at least half of the others lack none.
 
-A full disk does not count: such a node serves reads and forwards writes, and disks of one cluster fill up together.
-Suspicions do not count either: in an overloaded cluster they come and go everywhere.
+A full disk does not count: such a node serves reads and forwards writes, and a cluster's disks fill up together.
+Suspicions of the failure detector do not count either, because under overload they come and go everywhere.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.context import NodeContext
 
 PATIENCE_MS: Final = 5_000.0
-"""A member that has not connected for so long after a start is down, and delivers nothing."""
+"""How long after its start a node waits for members that may have hints for it."""
 
 
 class Readiness:
-    """Of one node."""
+    """Tracks whether this node is ready, and gives the reason if it is not."""
 
     def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None]) -> None:
         self._ports = node.ports
@@ -38,13 +37,13 @@ class Readiness:
         self._began_ms = node.ports.clock.monotonic_ms()
 
     def on_introduced(self, member: int) -> None:
-        """`member` has connected, and has said whether it has writes for this node."""
+        """Record that `member` has connected, and has reported whether it has hints for this node."""
         self._awaited.pop(member, None)
 
     def lacking(self) -> str:
-        """Why clients should use another node; empty: this one is ready."""
+        """The reason why clients should use another node; empty if this one is ready."""
         if self._read_only_mode.broken:
-            return f"this node is fenced: {self._read_only_mode.broken}"
+            return f"this node is in read-only mode: {self._read_only_mode.broken}"
         if not self._view.serves:
             return self._rings.why_not_serving
         if not self._view.is_member:
@@ -61,7 +60,7 @@ class Readiness:
         return f"{self._names(self._bootstrap.owing)} still delivers writes that this node has missed"
 
     def _is_cut_off(self) -> bool:
-        """Are there no partitions on this node that it could read, by the default properties of buckets?"""
+        """True if this node can reach a read quorum for none of its partitions, with the default bucket's r."""
         if not self._peers.disconnected:
             return False
         bucket, connected = self._view.bucket(DEFAULTS), self._peers.connected
@@ -74,7 +73,7 @@ class Readiness:
         return cut_off
 
     def _may_step_aside(self) -> bool:
-        """Do enough of the others lack nothing, as far as this node has heard?"""
+        """True if at least half of the other members are connected and, according to gossip, lack no writes."""
         whole = 0
         for number in self._view.other_numbers:
             facts = self._facts_of(number)

@@ -1,9 +1,7 @@
-"""How far other regions are behind this one.
+"""Reports how far other regions are behind this one.
 
-Each node reports for each other region how long its own writes take until they are there, and what waits here for nodes
-of that region. The report of the cluster makes one figure for each pair of regions of it.
-
-A region confirms a write, which takes the way back as well: half of the shortest round trip is subtracted.
+Each node reports how long its writes take to reach each other region, and the hints that it holds for nodes there. The
+delay is the time until a region confirms a write, less half of the shortest round trip for the way back.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ Document = dict[str, Any]
 
 
 class RegionLag:
-    """Of one node."""
+    """Measures the lag of each other region behind this node's writes."""
 
     def __init__(
         self, ports: Ports, view: NodeView, peers: Peers, cross_region: CrossRegionReplication, hints: HintStore
@@ -34,8 +32,8 @@ class RegionLag:
         self._hints = hints
 
     def report(self) -> dict[str, Document]:
-        """Of every other region: `delay_ms` until it has a write (null: unknown), the `hints` that wait for its nodes,
-        and for how long there have been any (`hints_s`). Empty where there is one region."""
+        """For each other region: the `delay_ms` of a write (null if unknown), the `hints` for it, and their age
+        (`hints_s`)."""
         own = self._view.region
         return {region: self._about(region) for region in self._view.regions if region != own}
 
@@ -51,7 +49,8 @@ class RegionLag:
         }
 
     def _delay_ms(self, member: int) -> float | None:
-        """Until its region has what is sent to this member, if it is reachable and was sent anything."""
+        """How long a write sent to `member` takes to be stored in its region. None if it is unreachable or was sent
+        none."""
         delay_ms = self._cross_region.delays_ms.get(member)
         if delay_ms is None or not self._peers.usable(member):
             return None
@@ -63,10 +62,7 @@ def _median(delays_ms: list[float]) -> float | None:
 
 
 def regions_document(members: list[Member], reports: dict[str, Document]) -> list[Document]:
-    """What members report, by region: its nodes, those that are up, and how far it is `behind` each other region.
-
-    Empty where there is one region.
-    """
+    """Summarise the members' reports by region: nodes, nodes that are up, and lag. Empty if there is one region."""
     regions = members_by_region(members)
     if len(regions) == 1:
         return []
@@ -86,7 +82,7 @@ def regions_document(members: list[Member], reports: dict[str, Document]) -> lis
 
 
 def _together(found: list[Document | None]) -> Document:
-    """What the nodes of one region say of another, as one."""
+    """Combine what the nodes of one region report about another region."""
     told = [each for each in found if each is not None]
     delays = [each["delay_ms"] for each in told if each["delay_ms"] is not None]
     return {

@@ -1,10 +1,6 @@
-"""Repair on demand: one full pass of anti-entropy now, from this node to all others, with its progress.
+"""One node's part of `quorate repair`: a full pass of anti-entropy with all others, while periodic exchanges pause.
 
-First every record of this node is read and checked against its checksum (the hash trees are made anew from a scan), so
-that damage that nobody has read yet is found; then the node compares with each other member. A pass on every node of
-the cluster in turn, which is what `quorate repair` does, thus verifies and compares everything there is.
-
-Invariants: one pass at a time, and no scheduled exchange beside it; it waits for nothing without a bound.
+It first rebuilds the hash trees, which verifies every record's checksum, and then runs an exchange with each peer.
 """
 
 from __future__ import annotations
@@ -24,14 +20,14 @@ RUNNING: Final = ("verifying", "comparing")
 PROGRESS_MS: Final = 200.0
 POLL_MS: Final = 50.0
 VERIFY_STALL_MS: Final = 60_000.0
-"""The scan has not finished a single partition for so long: it will not."""
+"""The repair fails if no partition's tree has been rebuilt for this long."""
 RETRIES_MAX: Final = 30
 RETRY_MS: Final = 1_000.0
-"""A peer whose trees are being made anew is asked again for half a minute."""
+"""The wait between attempts with a peer whose trees are being rebuilt."""
 
 
 class Repair:
-    """The pass that runs, or the last one that did."""
+    """The state of the running repair, or of the last one."""
 
     def __init__(self, node: NodeContext, anti_entropy: NodeAntiEntropy) -> None:
         self._ports = node.ports
@@ -50,7 +46,7 @@ class Repair:
         self._ended_ms = 0.0
 
     def begin(self, bucket: bytes = b"") -> None:
-        """Start a pass over all buckets, or over one; if one is under way, that one goes on instead."""
+        """Start a repair of one bucket, or of all if `bucket` is empty. Does nothing while one is running."""
         if self._state in RUNNING:
             return
         self._state, self._bucket, self._reason = "verifying", bucket, ""
@@ -60,14 +56,15 @@ class Repair:
         run(self._pass(), lambda result: None)
 
     def status(self, reply: Callable[[dict[str, Any]], None]) -> None:
-        """`document`, at once if no pass is under way, else in a moment: so looking on needs no clock."""
+        """Reply with `document`. While a repair runs the reply is delayed a little, so a client can poll without a
+        timer."""
         if self._state in RUNNING:
             self._ports.scheduler.call_later(PROGRESS_MS, lambda: reply(self.document()))
         else:
             reply(self.document())
 
     def document(self) -> dict[str, Any]:
-        """Where the pass is, JSON-able."""
+        """The progress of the repair, as a JSON document."""
         end_ms = self._ports.clock.monotonic_ms() if self._state in RUNNING else self._ended_ms
         return {
             "state": self._state,
@@ -104,7 +101,7 @@ class Repair:
             self._anti_entropy.release()
 
     async def _verify(self) -> bool:
-        """Make all trees anew; false if that comes to no end."""
+        """Rebuild all hash trees. False if that stalls."""
         trees = self._storage.trees
         trees.rebuild_all()
         n = trees.schemes()[0]
@@ -151,7 +148,7 @@ class Repair:
             compared=figures.compared,
             differed=peer["differed"] + figures.differed,
             unhashed=figures.unhashed,
-            unready=figures.unhashed,  # Its name in the first release.
+            unready=figures.unhashed,  # The name of this field in the first release.
             failed=figures.failed,
             received=received + figures.received,
             sent=sent + figures.sent,

@@ -1,4 +1,4 @@
-"""What a node offers to those who back it up: it writes a copy of its own store, its *part* of the cluster's backup."""
+"""The interface through which `quorate backup` has a node write its *part* of a backup: a copy of its own store."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from quorate.base.failure import Failure
 from quorate.node.store import Admin
 
 ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"
-"""Of a backup's id: the time when it was begun, in UTC."""
+"""The format of a backup's id, which is the time when it began, in UTC."""
 KEEP_MAX: Final = 10_000
 PAUSE_STAGES: Final = ("DRAIN", "FREEZE", "RENEW", "END")
-"""Of the pause that transactions on several keys make while the stores are copied."""
+"""The stages of the pause that multi-key transactions make while the stores are copied."""
 
 
 class Backups(Protocol):
-    """One node's part of backups. `folder` is a path on that node; each backup has a folder of its own in it."""
+    """Writes and prunes one node's parts of backups. `folder` is a path on that node, with a subfolder for each
+    backup."""
 
     def start(
         self, folder: str, backup_id: str, full: bool, regional: bool, reply: Callable[[Admin | Failure], None]
     ) -> None:
-        """Begin to write this node's part of the backup `backup_id`; replies as `status` does.
+        """Begin to write this node's part of the backup `backup_id`, and reply as `status` does.
 
-        `full`: copy every file, and share none with earlier backups. `regional`: the backup has parts of this node's
-        region only. Fails with `caller` if another one is being
-        written.
+        `full` copies every file instead of sharing some with earlier backups. `regional` means that the backup covers
+        only this node's region. Fails with `caller` while another part is being written.
         """
         ...
 
@@ -34,7 +34,7 @@ class Backups(Protocol):
         ...
 
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """How far the part that was begun last has come: immediately if it has ended, else after a moment."""
+        """Reply with the progress of the latest part: immediately if it has ended, and otherwise after a short wait."""
         ...
 
     def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:

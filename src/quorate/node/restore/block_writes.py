@@ -36,7 +36,7 @@ class _Refused(Exception):
 
 
 class BlockWrites:
-    """Both sides, of one node."""
+    """Sends blocks of records to replicas, and stores the blocks that other members send."""
 
     def __init__(self, node: NodeContext) -> None:
         self._ports = node.ports
@@ -75,7 +75,7 @@ class BlockWrites:
             self._ports.count("expired_requests_dropped")
             return
         if message.ring_version != self._view.version and self._rings.admits(member, message, age_ms) is None:
-            return  # It is delivered again when this node has that ring.
+            return  # The request is delivered again when this node has the newer ring.
         try:
             block = _decode(message.body)
         except ValueError as error:

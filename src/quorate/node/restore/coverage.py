@@ -1,24 +1,17 @@
-"""Coverage: do the copies of some members together have every acknowledged write?
+"""Decides whether the copies of some members together hold every acknowledged write, and so make a backup.
 
-A write is acknowledged when W nodes hold it. How many of them may be missing depends on which nodes they can be.
+Without fallbacks (in strict buckets, or if every member is a replica), a write is on W replicas of its partition. So
+fewer than W of those may be missing.
 
-*Without fallbacks*, in strict buckets and where every member is a replica, they are W of the partition's replicas. So
-where fewer than W of its replicas are missing, one of the others has the write.
+With fallbacks, a write may be a hint on any member, and its copies may become fewer. A slow replica and its fallback
+count as two until the hint is delivered, so only W // 2 + 1 copies are sure to stay. The hints of an absent replica go
+to the other N − 1. Fewer members than the smaller of these numbers may be missing.
 
-*With fallbacks* they may be any members: a fallback holds the write as a hint, in a partition that is not its own. And
-there may be fewer of them later. A slow replica and its fallback count as two, until the hint is delivered to the node
-that has the write already: so of W copies, W // 2 + 1 are sure to stay. If a replica stays away, its hints go to the
-other N − 1. All copies are needed but one less than the smaller of these numbers.
+A member counts as missing if it is bootstrapping, since it has lost its hints too, or if it is receiving hints: it may
+have been copied before a hint arrived, and the fallback after it was deleted.
 
-Members whose copy is incomplete count as missing. A store that is being filled after its disk was lost has lost its
-hints as well, of whichever partition. A replica that is receiving hints may have been copied before one arrived, and
-the fallback after it had deleted the hint.
-
-Each region acknowledges writes by itself, so this holds for every region. Whatever one has acknowledged reaches the
-others a moment later, and the copies of one region are enough for a backup if that moment may be missing.
-
-While members or buckets change, this holds for the replicas before the change: until it has ended, they get every
-write.
+Each region acknowledges writes on its own, so the rule applies to each. During a plan it applies to the old replicas,
+which receive every write until the plan ends.
 """
 
 from __future__ import annotations
@@ -38,10 +31,10 @@ def uncovered_partitions(
     receiving: Collection[int] = (),
     regions: Collection[str] = (),
 ) -> int:
-    """The number of partitions of which these copies may lack an acknowledged write of some bucket.
+    """The number of partitions in which these copies may lack an acknowledged write.
 
-    `copies`: member → the partitions that do not count in its copy, because it was being filled. `receiving`: members
-    that were receiving hints. `regions`: only what these have acknowledged counts; empty: what any has.
+    `copies` maps each copied member to the partitions that it was bootstrapping, and `receiving` lists those that were
+    receiving hints. If `regions` is given, only the writes that they acknowledged count.
     """
     found = [_uncovered(metadata, region, copies, receiving) for region in regions or regions_of(metadata.ring)]
     return sum(map(any, zip(*found, strict=True)))
@@ -50,7 +43,7 @@ def uncovered_partitions(
 def _uncovered(
     metadata: ClusterMetadata, region: str, copies: Mapping[int, Collection[int]], receiving: Collection[int]
 ) -> list[bool]:
-    """Of each partition: may these copies lack a write that was acknowledged in `region`?"""
+    """For each partition, whether these copies may lack a write that was acknowledged in `region`."""
     ring, everything = metadata.ring, range(metadata.ring.partitions)
     placements = JointPlacements(ring, region)
     members = {name: [one.number for one in found] for name, found in members_by_region(ring.members).items()}
@@ -78,14 +71,14 @@ def _uncovered(
 
 
 def _copies_that_stay(quorum: Quorum) -> int:
-    """On how many nodes, at least, is an acknowledged write of a bucket with fallbacks?"""
+    """The least number of nodes that keep an acknowledged write of a bucket with fallbacks."""
     return max(1, min(quorum.w // 2 + 1, quorum.n - 1))
 
 
 def straddles_conversion(parts: Collection[ClusterMetadata]) -> bool:
     """True if a bucket left `conflicts=none` between the copies that were made under these rings.
 
-    A lost proposal in an earlier copy would then be merged with later writes, and could win.
+    An undecided proposal in an earlier copy would then be merged with later writes, and could win.
     """
     newest = max(parts, key=lambda part: part.ring.version)
     after = newest.read_table()

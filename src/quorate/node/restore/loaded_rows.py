@@ -1,7 +1,7 @@
-"""Rows of `bucket load` that travel in blocks, as the records of a restore do (`node.restore.restoring`).
+"""Turns the rows of `bucket load` into records, which are then stored like those of a restore.
 
-A load writes all its records under one actor of its own. It numbers its requests, and the number gives the counter. So
-a later row replaces an earlier one of the same key, in whatever order they reach a replica.
+A load writes all its records under one actor of its own, and the number of each request gives the counter. So a later
+row replaces an earlier one with the same key, in whatever order they reach a replica.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from quorate.node.requests import PutRequest
 REQUESTS_MAX: Final = 1 << 40
 
 LoadedRow = tuple[bytes, bytes, bytes, Count | None]
-"""(key, value, content type, expiry in Unix milliseconds). Expiry 0: never; None: the bucket's `ttl` applies."""
+"""A row to load: key, value, content type, and expiry in Unix milliseconds (0: never; None: the bucket's `ttl`)."""
 CheckedRow = tuple[bytes, Hash]
-"""(key, XXH3 of its value)"""
+"""A row to verify: its key, and the XXH3 hash of its value."""
 
 T = TypeVar("T")
 
@@ -40,7 +40,7 @@ CHECKED_ROWS: Final = msgspec.msgpack.Decoder[list[CheckedRow]](
 
 
 def decode_rows(decoder: msgspec.msgpack.Decoder[T], packed: bytes) -> T:
-    """Raises `CallerError`."""
+    """Decode the rows of a request. Raises `CallerError` if they are malformed."""
     try:
         return decoder.decode(packed)
     except (msgspec.DecodeError, RecursionError) as error:
@@ -48,7 +48,7 @@ def decode_rows(decoder: msgspec.msgpack.Decoder[T], packed: bytes) -> T:
 
 
 class RowEncoder:
-    """Makes the records of one request."""
+    """Encodes the rows of one request as records."""
 
     def __init__(self, load: int, request: int, bucket_ttl_ms: int, now_ms: int) -> None:
         self._actor = memberless_actor(load)

@@ -1,16 +1,13 @@
-"""Which records of a backup a merge may combine with what the cluster holds.
+"""Decides which records of a backup may be merged with what the cluster holds.
 
-`sync` takes an event that a clock does not cover for a write that its replica has missed. That is wrong for a key that
-was a register on either side, whatever its bucket is now:
+A merge treats an event that a clock does not cover as a missed write. That is wrong for a key that had `conflicts=none`
+on either side, whatever its bucket has now:
 
-- A backup can hold a proposal that was never decided. No later write covers it, not even a delete.
-- A register drops old actors from its clock (`registers.shortened`), so their overwritten values look new.
+- The backup can hold a proposal that was never decided. No later write covers it, not even a delete.
+- Such a key drops old actors from its clock (`registers.shortened`), so their overwritten values look new.
 
-Such a record is therefore never combined with another: it only replaces a version that it was made from. The node that
-restores it decides this from the copies of all replicas, because one replica may be behind.
-
-Rejected: refusing the whole merge if `conflicts` has changed (the ring does not record that for each bucket, and lost
-keys could not be filled in).
+Such a record is therefore never combined with another, and only replaces a version that it descends from. The restoring
+node decides this from the copies of all replicas, because any one may be behind.
 """
 
 from __future__ import annotations
@@ -38,11 +35,12 @@ class Source(Enum):
     REGISTERS = b"REGISTERS"
     """A `conflicts=none` bucket with another name, or of another cluster."""
     OWN_REGISTERS = b"OWN-REGISTERS"
-    """The bucket that they are merged into, when it had `conflicts=none`."""
+    """The same bucket that the records are merged into, from a time when it had `conflicts=none`."""
 
 
 def may_merge(record: Record, source: Source, copies: Sequence[Record], serialised: bool) -> bool:
-    """True if `record` may go to replicas that hold `copies`. `serialised`: their bucket has `conflicts=none`."""
+    """True if `record` may be sent to replicas that hold `copies`. `serialised` means that they use
+    `conflicts=none`."""
     if not copies:
         return True
     held = latest(copies, _strings_synced) if serialised else reduce(_strings_synced, copies)
@@ -50,7 +48,7 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
         return False
     if record.clock == held.clock:
         return True  # An earlier attempt may have reached too few replicas.
-    if source is Source.OWN_REGISTERS and (not serialised or _has_changed_lifetime(held)):
+    if source is Source.OWN_REGISTERS and (not serialised or _has_changed_ttl(held)):
         return False  # The conversion has brought every decided write to all replicas.
     if serialised or source is not Source.WRITABLE:
         return descends(record.clock, held.clock)
@@ -58,9 +56,9 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
 
 
 def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
-    """True if `copies` have elements that `record` knows, from a time that has expired in it.
+    """True if `copies` hold elements from a period that has expired in `record`, by actors that `record` knows.
 
-    If the record came without its elements of that time, it would remove them. So see `outlives` first.
+    Restoring the record without its expired elements would delete them there, so the caller first checks `outlives`.
     """
     since = key_epoch_of(record, now_ms).since
     related = [copy for copy in copies if not copy.clock.keys().isdisjoint(record.clock)]
@@ -71,7 +69,7 @@ def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> b
 
 
 def outlives(copy: Record, record: Record, now_ms: int) -> bool:
-    """True if `copy` knows a longer lifetime: what lives in it began at a time that has expired in `record`."""
+    """True if `copy` knows a longer TTL: its live value began in a period that has expired in `record`."""
     found = key_epoch_of(copy, now_ms)
     if not found.lives:
         return False
@@ -80,23 +78,26 @@ def outlives(copy: Record, record: Record, now_ms: int) -> bool:
 
 
 def _strings_synced(left: Record, right: Record) -> Record:
-    """Without the elements, which may need pages."""
+    """Merge two records without their elements, which might need pages."""
     return sync(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
 
 
 def _have_dropped_each_other(record: Record, held: Record) -> bool:
-    """The conversion has kept another sibling than the restore, because a lifetime was changed after the backup."""
+    """True if each record has overwritten the other's siblings, so that a merge would leave none.
+
+    That happens if a TTL changed after the backup, and a conversion kept another sibling than the restore would.
+    """
     left, right = [Record(one.clock, without_losers(one.siblings)) for one in (record, held)]
     return bool(left.siblings and right.siblings) and not sync(left, right).siblings
 
 
-def _has_changed_lifetime(held: Record) -> bool:
-    """Only an always-writable bucket does this without a new version."""
+def _has_changed_ttl(held: Record) -> bool:
+    """True if a TTL in `held` was changed without a new version, which only an always-writable bucket does."""
     return any(sibling.kind >= 2 * EXPIRY_CHANGED for sibling in held.siblings)
 
 
 def _may_have_forgotten(clock: VersionVector, other: VersionVector) -> bool:
-    """True if `clock` is as long as a shortened one, and lacks an actor of `other` that is older than one it has."""
+    """True if `clock` may have been shortened, and have dropped an actor of `other`."""
     if len(clock) < CLOCK_ENTRIES_MAX // 2:
         return False
     last = {member_of(actor): actor for actor in sorted(clock)}

@@ -1,8 +1,7 @@
-"""Records of several stores as one: their sorted streams are merged on the fly, and each key comes out once.
+"""Merges the sorted records of several stores into one stream, in which each key appears once.
 
-Stores that were copied at slightly different moments hold different versions of some keys. `sync` joins them as it
-does between replicas, so the result has every sibling that no copy has overwritten. Memory holds one record of each
-stream, and the versions of one key.
+Stores that were copied at slightly different moments hold different versions of some keys. They are merged as between
+replicas. Memory holds only one record of each stream, and the versions of one key.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from quorate.node.consensus.registers import Merge, decode_register, joined
 from quorate.node.versions.algebra import sync
 
 StoredRecord = tuple[bytes, bytes]
-"""(storage key, body)"""
+"""A storage key and its encoded record."""
 
 
 def merged_records(
@@ -26,12 +25,13 @@ def merged_records(
     is_register: Callable[[bytes], bool] = lambda key: True,
     merge: Callable[[bytes, Record, Record], Record] = lambda key, left, right: sync(left, right),
 ) -> Iterator[StoredRecord]:
-    """All records of `streams`, with one record for each key. The keys of each stream must be strictly ascending.
+    """Yield one merged record for each key of `streams`, whose keys must strictly ascend.
 
-    `is_register(storage key)`: false if its bucket is always writable, where a ballot must not displace a later write.
+    `is_register(storage key)` is true in a `conflicts=none` bucket, where the highest ballot wins.
     """
     iterators = [iter(stream) for stream in streams]
-    ahead: list[tuple[bytes, bytes, int]] = []  # A heap of (key, body, stream), of the streams that are not current.
+    # A heap of (key, body, stream) for the streams that are not in `current`.
+    ahead: list[tuple[bytes, bytes, int]] = []
     current = list(range(len(iterators)))
     while True:
         # The replicas of a partition mostly have equal records. As long as they do, the heap is not needed.
@@ -53,7 +53,7 @@ def merged_records(
 
 
 def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[bytes], list[int]]:
-    """(the smallest key, its distinct bodies in order, the streams that had it)"""
+    """Pop the smallest key. Returns it, its distinct bodies, and the streams that had it."""
     key = heap[0][0]
     bodies: list[bytes] = []
     numbers = []
@@ -66,7 +66,7 @@ def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[by
 
 
 def _synced(bodies: Sequence[bytes], merge: Merge) -> bytes:
-    """The merge of all copies. Of those that date from a time as `conflicts=none`, only the highest ballot counts."""
+    """Merge all copies of an always-writable key. Among those that still have a ballot, only the highest counts."""
     copies = [decode_register(body) for body in bodies]
     highest = max(copy.ballot for copy in copies)
     counting = [body for body, copy in zip(bodies, copies, strict=True) if copy.ballot in (NO_BALLOT, highest)]

@@ -1,4 +1,4 @@
-"""What became of a record of a backup, judged by a read after it was merged into the cluster."""
+"""Classifies the result of restoring a record, by a read after its merge into the cluster."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from quorate.node.pages.layout import are_paged, paged_in
 from quorate.node.store import got
 
 Outcome = Literal["restored", "tombstones", "deleted_since", "written_since"]
-"""`tombstones`: the key was deleted in the backup, or has expired."""
+"""The result for one key. `tombstones` means that it was deleted in the backup, or has expired."""
 
 
 def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
@@ -32,7 +32,7 @@ def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
             )
     else:
         shown = any(one.value == other.value for one in backed_up.siblings for other in found.siblings)
-        if _is_counter(backed_up) and _is_counter(found):  # Others may have added to it.
+        if _is_counter(backed_up) and _is_counter(found):  # Clients may have incremented it since.
             shown = shown or descends(found.context.clock, record.clock)
     return "restored" if shown else "written_since"
 

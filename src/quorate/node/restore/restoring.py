@@ -1,19 +1,14 @@
-"""Restoring: records of a backup come in, whole, and are merged into those of their replicas.
+"""Merges the records of a backup into their replicas, one batch at a time.
 
-A record goes to all replicas of its key, as in a repair, so it mints no version and can be sent again at any time. When
-W replicas have it, the key is read back, because a later write or delete may hide it. Anti-entropy brings the record to
-the other replicas.
+A record goes to all replicas of its key, as in a repair. When W of them have it, the key is read back, because a later
+write or delete may hide it. A key that was new to all replicas is not read back. A batch travels as one block for each
+member (`block_writes`), except with large collections or several regions.
 
-The records of a batch travel in one block for each member (`block_writes`), and a key that was
-new to all its replicas is not read back. Large collections, and clusters with several regions, get a message for each
-record.
-
-A merge into a bucket that may hold keys first reads the copies of each key, and leaves out the records that must not be
+A merge into a bucket that may hold keys first reads each key's copies, and leaves out the records that must not be
 combined with them (`node.restore.merged_backups`).
 
-Before the first one, every member goes on with epochs above those in the backup (`begin`). The members of the cluster
-that was backed up had the same numbers. An epoch that both clusters had used for one key would make two different
-writes look like one, or a context from before look as if it had seen a later write.
+Before the first batch, every member moves to actor epochs above those in the backup (`begin`). The backed-up cluster
+had the same member numbers, and a shared actor would make two different writes look like one.
 """
 
 from __future__ import annotations
@@ -64,16 +59,16 @@ WRITE_TIMEOUT_MS: Final = 5_000
 READS_AT_ONCE: Final = 32
 READ_ATTEMPTS_MAX: Final = 4
 EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
-"""A year: no cluster's clocks were further ahead."""
+"""How far a backup's actor epochs may be ahead of this node's clock: one year."""
 _PLAIN_RECORD: Final = 0x93
-"""The first byte of a record that has no field for a ballot."""
+"""The first byte of an encoded record that has no field for a ballot."""
 _ANSWERS: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
-"""A replica that has lost records answers with what it has: the merge may be what refills it."""
+"""The statuses that count as a replica's answer. One that has lost records counts too: the restore may refill it."""
 _BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
 
 
 class Restoring:
-    """See `node.store.Store.begin_restore` and `restore`."""
+    """Implements `node.store.Store.begin_restore`, `restore` and `hold_writes`."""
 
     def __init__(self, node: NodeContext) -> None:
         self._blocks = BlockWrites(node)
@@ -102,7 +97,7 @@ class Restoring:
         reply(Admin({"held_ms": duration_ms}) if held else _BUSY)
 
     async def _look(self, bucket: bytes) -> Admin | Failure:
-        """Is there anything in this bucket, or anywhere? Tombstones count: a merge would respect them."""
+        """Report whether this node's copy of `bucket`, or of all buckets, is empty. Tombstones count as content."""
         if not self._serves():
             return self._refusal()
         try:
@@ -112,7 +107,7 @@ class Restoring:
         return Admin({"empty": not found, **self._bucket_states()})
 
     def _bucket_states(self) -> dict[str, Any]:
-        """For a merge, which leaves out buckets that are read-only, or were replaced after the backup."""
+        """The facts that a merge needs to skip buckets that are read-only, or were replaced after the backup."""
         metadata = self._view.metadata
         table = metadata.bucket_epochs
         stamps = self._storage.stamps.stamps
@@ -190,7 +185,7 @@ class Restoring:
         return await self._send(writes, sent)
 
     async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
-        """Leave out the expired elements that would live in their new bucket. False: that has failed."""
+        """Remove the expired elements that would return in their new bucket. False if that fails."""
         for write in writes:
             if write.reviving is not None:
                 record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)
@@ -200,7 +195,7 @@ class Restoring:
         return True
 
     async def _send(self, writes: list[_Restored], sent: list[_Restored]) -> Admin | Failure:
-        """Store those of `writes` that are to be `sent`, and count all."""
+        """Store the records in `sent`, and count the outcomes of all `writes`."""
         table = self._view.bucket_epochs
         if self._sends_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
             stored = await self._stored_in_blocks(sent)
@@ -208,13 +203,14 @@ class Restoring:
             stored = await together(Wait(partial(run, self._stored(write))) for write in sent)
         if all(stored):
             counted = await self._counted(writes)
-            missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])  # For a load.
+            # Only a load needs this.
+            missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])
             return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
 
     async def _mergeable(self, writes: list[_Restored], source: Source, now_ms: int) -> list[_Restored] | None:
-        """Those of `writes` that may be merged. None if too few replicas answer, or the ring has changed."""
+        """The `writes` that may be merged. None if too few replicas answer, or the ring has changed."""
         version = self._view.version
         found: list[_Restored] = []
         for first in range(0, len(writes), READS_AT_ONCE):
@@ -235,7 +231,7 @@ class Restoring:
         return found
 
     async def _spare_live_elements(self, write: _Restored, copies: list[Record], version: int, now_ms: int) -> bool:
-        """Keep the expired elements of `write` if they live on any replica. False: not all replicas answer."""
+        """Keep the expired elements of `write` if they are live on any replica. False unless all replicas answer."""
         record = write.reviving
         if record is None or not holds_expired_of(record, copies, now_ms):
             return True
@@ -247,12 +243,13 @@ class Restoring:
         return all(member in replies and replies[member].status in _ANSWERS for member in others)
 
     def _asked_for_copies(self, write: _Restored, version: int, members: Sequence[int]) -> Wait[Any]:
-        """Not a get, which would decide a register's expiry although the backup may have a later lifetime."""
+        """Read the replicas' copies directly. A get could decide that a key has expired, although the backup extends
+        it."""
         others = [member for member in members if self._peers.usable(member)]
         return self._streamer.fetch(others, write.key, version, _timeout_ms(len(write.body)))
 
     def _copies(self, write: _Restored, replies: dict[int, Any]) -> list[Record] | None:
-        """What the replicas hold. None if those that have not answered could have acknowledged a write."""
+        """The replicas' records of a key. None if the replicas that did not answer could have acknowledged a write."""
         bodies: dict[int, bytes] = {member: one.body for member, one in replies.items() if one.status in _ANSWERS}
         try:
             if write.placement.stores:
@@ -270,7 +267,7 @@ class Restoring:
         return not self._view.region_of
 
     async def _stored_in_blocks(self, writes: list[_Restored]) -> list[bool]:
-        """Send the records to all their replicas. For each, in any order: do enough replicas have it?"""
+        """Send the records to all their replicas. Returns, in any order, whether each has reached enough of them."""
         groups: dict[tuple[BucketView, Placement], list[_Restored]] = {}
         for write in writes:
             groups.setdefault((write.bucket, write.placement), []).append(write)
@@ -290,7 +287,7 @@ class Restoring:
         return stored
 
     def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_Restored]) -> None:
-        """The pages of a large collection come before its record, and stay here until the replicas have fetched them.
+        """Store the pages of large collections, which precede their records, until the replicas have fetched them.
 
         Raises `StorageError`, `msgspec.DecodeError`.
         """
@@ -304,7 +301,7 @@ class Restoring:
                 pages.require(write.key, write.record)
 
     async def _counted(self, writes: list[_Restored]) -> Admin | Failure:
-        """How many keys have each outcome of `node.restore.restored_keys`."""
+        """Read the restored keys back, and count how many have each `node.restore.restored_keys.Outcome`."""
         now_ms = self._ports.clock.wall_ms
         began_ms = now_ms()
         live = [write for write in writes if lives(write.record, began_ms)]
@@ -364,20 +361,21 @@ def _timeout_ms(size_bytes: int) -> int:
 
 
 class _Restored:
-    """One record, and where it belongs in this cluster."""
+    """One record of a backup, adapted to its bucket in this cluster, with its replicas."""
 
     __slots__ = ("body", "bucket", "is_missed", "is_new", "is_paged", "key", "name", "placement", "record", "reviving")
 
     def __init__(self, view: NodeView, restored: RestoredRecord, now_ms: int) -> None:
-        """Raises `msgspec.DecodeError` if it is no record."""
+        """Raises `msgspec.DecodeError` if the record cannot be decoded."""
         name, key, body = restored
         record = decode_record(body)
         trace = trace_in(body)
         if body[0] != _PLAIN_RECORD and (decode_register(body).ballot != NO_BALLOT or trace):
-            body = encode_record(record)  # Ballots count in the cluster that gave them.
+            body = encode_record(record)  # Ballots mean nothing outside the cluster that issued them.
         self.bucket: BucketView = view.bucket(name)
         self.reviving: Record | None = None
-        """The settled record, if expired elements would return without the siblings that lose."""
+        """The record with all its siblings, if dropping the losers would bring expired elements back. Otherwise
+        None."""
         bucket = self.bucket
         if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
             kept = settled(record, "siblings", now_ms)
@@ -393,21 +391,21 @@ class _Restored:
         self.record = record if body is restored[2] else decode_record(body)
         self.is_paged = is_paged(record)
         self.is_missed = False
-        """A replica has not stored its block."""
+        """True if some replica has not stored the record's block."""
         self.is_new = False
-        """No replica held the key before, so nothing can hide the record."""
+        """True if no replica held the key before, so that nothing can hide the record."""
 
     def _resolved(self, record: Record) -> Record:
         return resolve_last_write_wins(record) if self.bucket.last_write_wins else record
 
     def become(self, record: Record) -> None:
-        """Restore this settled record instead."""
+        """Replace the record to restore by `record`, reduced to its winner in a last-write-wins bucket."""
         self.record = self._resolved(record)
         self.body = encode_record(self.record)
         self.is_paged = is_paged(self.record)
 
     def is_on_enough(self, members: Sequence[int]) -> bool:
-        """True if W replicas of each side have it, or all of them in a region with fewer nodes."""
+        """True if `members` include a write quorum of both the old and the new replicas, or all in a smaller region."""
         sides = self.placement.sides or (self.placement.write_replicas,)
         needed = self.bucket.needed(self.bucket.w, self.placement)
         return all(

@@ -1,9 +1,10 @@
-"""Refuses clients' writes while a backup is loaded. A write to a key that is not restored yet would build on nothing.
+"""Holds back clients' writes during a restore, and while the disk is behind.
 
-A hold is a lease in memory that `quorate restore` renews on every member, so it ends if the command dies.
+During a restore, writes are refused, because one to a key that is not restored yet would build on nothing. That hold is
+a lease which `quorate restore` renews on every member, so it ends if the command dies.
 
-Writes are also held while the disk is behind (`server.runtime.write_backlog`). Those without a deadline of their own
-wait for it: a client that writes faster than the disk must be slowed down, and most do not repeat a refused write.
+While the disk is behind (`server.runtime.write_backlog`), writes without a deadline of their own wait instead. That
+slows a fast client down, whereas most clients would not repeat a refused write.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ WAIT_MS_MAX: Final = 20_000
 _HELD: Final = Failure("unavailable", "a backup is being restored; try again when it is loaded", [], 1_000)
 _BEHIND: Final = Failure("overloaded", "this node's disk is behind with its writes", [], 100)
 _DISK: Final = b":"
-"""Stands for the disk among the holds. No bucket has this name."""
+"""The name of the hold for a slow disk. No bucket can have this name."""
 
 Reply = Callable[[Any], None]
 Put = Callable[[PutRequest, Reply], None]
@@ -37,12 +38,13 @@ class WriteHolds:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.until_ms: dict[bytes, float] = {}
-        """By bucket; the empty name stands for all. Writes look no further if this is empty."""
+        """Bucket → when its hold ends. The empty name stands for all buckets. Usually empty, which is all a write
+        checks."""
         self._waiting: deque[tuple[float, Put, PutRequest, Reply]] = deque()
         self._waiting_bytes = 0
 
     def hold(self, bucket: bytes, duration_ms: int) -> bool:
-        """Begin or renew a hold, or with 0 end it. False if there are too many."""
+        """Begin or renew a hold, or end it with a duration of 0. False if there are too many holds."""
         self.until_ms.pop(bucket, None)
         self._expire()
         if duration_ms:
@@ -52,7 +54,8 @@ class WriteHolds:
         return True
 
     def slow_down(self, behind: bool) -> None:
-        """Call regularly: it also starts the waiting writes, or refuses those that have waited too long."""
+        """Set whether the disk is behind. Call this regularly: it also starts waiting writes, or refuses overdue
+        ones."""
         if behind:
             self.until_ms[_DISK] = float("inf")
         else:
@@ -66,7 +69,7 @@ class WriteHolds:
                 put(request, reply)
 
     def delays(self, put: Put, request: PutRequest, reply: Reply) -> bool:
-        """True if the write waits for the disk. Steps of transactions and repeats do not: they depend on deadlines."""
+        """True if the write was queued to wait for the disk. Retries and steps of transactions never are."""
         if request.timeout_ms or request.operation or request.step is not None or request.delivery is not None:
             return False
         has_room = len(self._waiting) < WAITING_MAX and self._waiting_bytes < WAITING_BYTES_MAX
@@ -83,7 +86,7 @@ class WriteHolds:
         return _BEHIND if _DISK in self.until_ms else None
 
     def holds_any(self, buckets: Sequence[bytes]) -> bool:
-        """True if a restore holds one of these. The empty name stands for all."""
+        """True if a restore holds any of `buckets`. The empty name stands for all buckets."""
         self._expire()
         held = self.until_ms.keys() - {_DISK}
         return any(name in held or b"" in held or (held and not name) for name in buckets)

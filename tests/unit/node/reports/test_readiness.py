@@ -124,7 +124,7 @@ def test_a_failed_disk_counts_and_a_full_one_does_not() -> None:
         cluster.nodes[number].read_only_mode.enter(Cause.DISK_FULL, "the disk is full")
     assert ready(cluster) == [1, 2, 3]
     cluster.nodes[1].read_only_mode.enter(Cause.DISK_FAILED, "no such device")
-    assert cluster.nodes[1].lacking() == "this node is fenced: no such device"
+    assert cluster.nodes[1].lacking() == "this node is in read-only mode: no such device"
 
 
 def test_a_node_that_may_be_an_old_copy_waits_to_be_confirmed() -> None:

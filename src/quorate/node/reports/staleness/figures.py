@@ -1,12 +1,10 @@
-"""What the trials come to, as a document: for every R and W, how fresh reads are and how long requests wait.
+"""Turns the results of the trials into a document: how fresh reads are and how long requests wait, for each R and W.
 
-`fresh` is of a read that any of the replicas coordinates, each as likely as the other: one in N is the coordinator of
-the write, whose own copy shows it for certain. `fresh_elsewhere` leaves that one out: a read by another replica than
-the one that took the write, which is the worst that clients can do.
+`fresh` assumes that each replica is equally likely to coordinate a read, so one read in N is on the node that took the
+write, and sees it for certain. `fresh_elsewhere` leaves those reads out.
 
-A share that was measured says no more than the measurements can: of k of them without an exception, less than 3/k may
-still be otherwise (at 95%). That is the document's `resolution`; shares above 1 - resolution are to be read as "more
-than". Where R + W > N reads are `certain` to be fresh, by the overlap of quorums and not by measurement.
+If k measurements show no stale read, up to 3/k of reads may still be stale, at 95% confidence. That is the document's
+`resolution`. With R + W > N reads are `certain` to be fresh, because the quorums overlap.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from typing import Any
 from quorate.base.limits import STALENESS_PEER_SAMPLES_MIN
 from quorate.base.measures import QUANTILES
 from quorate.node.reports.staleness.one_way_latencies import LOWER_MS, Draw, Measured, RoundTrips, joined
-from quorate.node.reports.staleness.trials import TIMES_MS, Element, Link, Trials
+from quorate.node.reports.staleness.trials import TIMES_MS, LagCounts, Link, Trials
 
 FRESH_SHARES = {"p99": 0.99, "p999": 0.999, "p9999": 0.9999}
 RULE_OF_THREE = 3.0
@@ -27,8 +25,10 @@ _NO_WAIT = dict.fromkeys(QUANTILES, 0.0)
 
 
 def links_of(measured: Measured, peers: Sequence[int]) -> dict[int, Link]:
-    """The links to `peers`. Those of which little was measured are taken to be like all others together; without
-    reads, or without enough of them, nothing is said of reads. There must be writes."""
+    """The latencies to each of `peers`. A peer with few measurements gets those of all peers together.
+
+    There must be measured writes. With too few reads, the links have no read latencies.
+    """
     writes = _draws(measured.writes, peers)
     reads = (
         _draws(measured.reads, peers)
@@ -50,7 +50,7 @@ def _draws(by_peer: dict[int, RoundTrips], peers: Sequence[int]) -> dict[int, tu
 
 
 def configurations(trials: Trials, r: int, w: int) -> list[dict[str, Any]]:
-    """Every R and W of these replicas, the present one marked; `r` and `w` are the bucket's."""
+    """The figures for every combination of R and W. The bucket's own, `r` and `w`, is marked as current."""
     n = trials.replicas
     read_waits = [_NO_WAIT, *(_quantiles(waits) for waits in trials.read_waits[1:])]
     write_waits = [_quantiles(waits) for waits in trials.write_waits]
@@ -59,7 +59,7 @@ def configurations(trials: Trials, r: int, w: int) -> list[dict[str, Any]]:
             "r": other_r,
             "w": other_w,
             "current": (other_r, other_w) == (r, w),
-            **_freshness(trials.elements.get((other_r, other_w)), n, trials.done),
+            **_freshness(trials.lag_counts.get((other_r, other_w)), n, trials.done),
             "read_wait_ms": read_waits[other_r - 1],
             "write_wait_ms": write_waits[other_w - 1],
         }
@@ -69,13 +69,13 @@ def configurations(trials: Trials, r: int, w: int) -> list[dict[str, Any]]:
 
 
 def resolution(trials: Trials, measurements: int) -> float:
-    """The share below which nothing can be told apart from nothing."""
+    """The smallest share of stale reads that this many trials and measurements can detect."""
     return round(RULE_OF_THREE / max(1, min(trials.done, measurements)), 6)
 
 
-def _freshness(element: Element | None, n: int, trials: int) -> dict[str, Any]:
-    """`element`: None where quorums overlap."""
-    if element is None:
+def _freshness(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
+    """The freshness of one R and W. `counts` is None if their quorums overlap."""
+    if counts is None:
         sure = [1.0] * len(TIMES_MS)
         return {
             "certain": True,
@@ -83,9 +83,9 @@ def _freshness(element: Element | None, n: int, trials: int) -> dict[str, Any]:
             "fresh_elsewhere": sure,
             "fresh_within_ms": dict.fromkeys(FRESH_SHARES, 0.0),
         }
-    elsewhere = [seen / trials for seen in list(accumulate(element.by_time))[: len(TIMES_MS)]]
+    elsewhere = [seen / trials for seen in list(accumulate(counts.by_time))[: len(TIMES_MS)]]
     # One read in n comes to the coordinator of the write, and sees it.
-    within = {name: _time_of(element.lags, 1.0 - (1.0 - share) * n / (n - 1)) for name, share in FRESH_SHARES.items()}
+    within = {name: _time_of(counts.lags, 1.0 - (1.0 - share) * n / (n - 1)) for name, share in FRESH_SHARES.items()}
     return {
         "certain": False,
         "fresh": [round((1.0 + (n - 1) * share) / n, 6) for share in elsewhere],
@@ -95,7 +95,7 @@ def _freshness(element: Element | None, n: int, trials: int) -> dict[str, Any]:
 
 
 def _time_of(lags: Sequence[int], share: float) -> float:
-    """The time within which this share of the lags is over, rounded up to the end of its bucket."""
+    """The time within which `share` of the lags have ended, rounded up to the end of its histogram bucket."""
     left = share * sum(lags)
     for index, count in enumerate(lags):
         left -= count
@@ -105,7 +105,7 @@ def _time_of(lags: Sequence[int], share: float) -> float:
 
 
 def _quantiles(counts: Sequence[int]) -> dict[str, float] | None:
-    """As `measures.QUANTILES`, up to the width of a bucket; None if nothing was measured."""
+    """The `QUANTILES` of a histogram, rounded up to its buckets; None if it is empty."""
     total = sum(counts)
     if not total:
         return None

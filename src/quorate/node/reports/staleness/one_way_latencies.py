@@ -1,29 +1,17 @@
-"""One-way latencies: how long requests take to a replica, and their answers back, as this node has measured lately.
+"""Measures how long requests take to reach each replica, and how long the replies take to come back.
 
-Clocks of two nodes are not synchronised, so one way alone cannot be read off a clock. What can be is the round trip,
-and how much longer than the fastest one a reply was under way: its frame's *age* (`net.age`). So
+Clocks are not synchronised, so only two things can be measured: the round trip, and the *age* of a reply, which is how
+much longer it took than the fastest one (`net.age`).
 
-    back = half of the least round trip + the age of the reply
+    back = half of the shortest round trip + the age of the reply
     away = round trip - back
 
-Only the halving is an assumption: it is wrong by at most half of the least round trip, where a path is always slower
-one way than the other. The work at the replica is in `away`, which is where it belongs: a write can be read when it is
-committed there. What else is not known is counted in `away` too (an answer that waits for its turn of the loop at
-either end), so that a write is taken to be visible later rather than sooner than it is.
+Only the halving is an assumption, and it is wrong by at most half of the shortest round trip. The replica's work and
+all unknown delays count as `away`, so writes seem to become visible later than they do. Halving every round trip would
+hide the tail that matters.
 
-Two generations of `STALENESS_GENERATION_MS`, so that figures are of the last one or two minutes of traffic; after as
-long without any there are none. Memory is two small histograms for each kind of request, peer and generation.
-
-Rejected: halving each round trip (what delays a request is mostly delay of one way; two halves of it hide the tail that
-matters), timestamps in messages (a field in the hottest ones, for offsets that drift), and keeping the samples
-themselves (a tail of one in a thousand takes more of them than a histogram has buckets).
-
-Also rejected: probes (they measure probes), and using the latency of reads for writes (wrong for a bucket that is only
-written).
-
-Other errors of the estimate: drift in the ages of frames and the replica's commit make reads look staler than they are.
-Histogram buckets add up to an eighth of a delay either way. Delays are drawn independently, so reads with larger
-quorums look fresher than they are when whole nodes stall.
+Figures cover the last one or two *windows* of `STALENESS_GENERATION_MS`. Histogram buckets add an error of up to an
+eighth. Delays are drawn independently, so large read quorums look fresher than they are when whole nodes stall.
 """
 
 from __future__ import annotations
@@ -38,10 +26,10 @@ from typing import Final, NamedTuple
 from quorate.base.limits import STALENESS_GENERATION_MS
 
 Draw = Callable[[float], float]
-"""From a number in [0, 1) to a time in milliseconds: the inverse of a distribution."""
+"""Maps a random number in [0, 1) to a time in milliseconds: the inverse of a distribution function."""
 
 STEPS: Final = 8
-"""Buckets for each power of two: each is at most an eighth wide."""
+"""The number of histogram buckets for each power of two."""
 LOWEST_EXPONENT: Final = -6
 HIGHEST_EXPONENT: Final = 16
 BUCKETS: Final = (HIGHEST_EXPONENT - LOWEST_EXPONENT) * STEPS
@@ -49,11 +37,11 @@ LOWER_MS: Final[tuple[float, ...]] = (
     0.0,
     *(2.0 ** (LOWEST_EXPONENT + index // STEPS) * (STEPS + index % STEPS) / STEPS for index in range(1, BUCKETS + 1)),
 )
-"""Lower ends of the buckets, and the upper end of the last; all below the first step is one bucket from 0."""
+"""The lower bound of each histogram bucket, followed by the upper bound of the last."""
 
 
 def bucket_of(milliseconds: float) -> int:
-    """The bucket that a time (≥ 0) belongs to."""
+    """The histogram bucket of a time, which must not be negative."""
     scaled = milliseconds * (1 << -LOWEST_EXPONENT)
     if scaled < 1.0:
         return 0
@@ -65,8 +53,7 @@ def bucket_of(milliseconds: float) -> int:
 
 
 def draw_from(counts: Sequence[int], shift_ms: float = 0.0) -> Draw:
-    """Draws from a histogram, evenly within a bucket, with `shift_ms` added; never below 0. There must be something in
-    it."""
+    """A `Draw` from a non-empty histogram, uniform within each bucket, with `shift_ms` added, and never below 0."""
     filled = [index for index, count in enumerate(counts) if count]
     assert filled, "nothing can be drawn from nothing"
     ends = list(accumulate(counts[index] for index in filled))
@@ -85,42 +72,42 @@ def draw_from(counts: Sequence[int], shift_ms: float = 0.0) -> Draw:
 
 
 class RoundTrips:
-    """Round trips to one peer, of one kind of request, in one generation."""
+    """Histograms of the round trips to one peer, for reads or for writes, in one window."""
 
     __slots__ = ("ages", "count", "least_ms", "rests")
 
     def __init__(self) -> None:
         self.count = 0
         self.least_ms = inf
-        """The least round trip, as far as it was not the age of the reply."""
+        """The shortest round trip, after subtracting the age of its reply."""
         self.ages = [0] * BUCKETS
-        """How many replies had which age."""
+        """The histogram of the replies' ages."""
         self.rests = [0] * BUCKETS
-        """How many round trips were how long without the age of the reply."""
+        """The histogram of the round trips less their replies' ages."""
 
     def add(self, round_trip_ms: float, age_ms: float) -> None:
         rest_ms = round_trip_ms - age_ms
-        rest_ms = max(rest_ms, 0.0)  # By the rounding of two clocks.
+        rest_ms = max(rest_ms, 0.0)  # Rounding in the two clocks can make it negative.
         self.least_ms = min(self.least_ms, rest_ms)
         self.count += 1
         self.ages[bucket_of(age_ms)] += 1
         self.rests[bucket_of(rest_ms)] += 1
 
     def merge(self, other: RoundTrips) -> None:
-        """Take in what `other` has counted."""
+        """Add the measurements of `other` to these."""
         self.count += other.count
         self.least_ms = min(self.least_ms, other.least_ms)
         self.ages = list(map(add, self.ages, other.ages))
         self.rests = list(map(add, self.rests, other.rests))
 
     def draws(self) -> tuple[Draw, Draw]:
-        """(away, back)."""
+        """The distributions of the way to the peer and of the way back."""
         half_ms = self.least_ms / 2
         return draw_from(self.rests, -half_ms), draw_from(self.ages, half_ms)
 
 
 def joined(parts: Iterable[RoundTrips]) -> RoundTrips:
-    """All of them as one."""
+    """The measurements of all `parts` together."""
     whole = RoundTrips()
     for round_trips in parts:
         whole.merge(round_trips)
@@ -128,16 +115,16 @@ def joined(parts: Iterable[RoundTrips]) -> RoundTrips:
 
 
 class Measured(NamedTuple):
-    """What there is by now."""
+    """A summary of the recent measurements."""
 
     writes: dict[int, RoundTrips]
-    """By peer, of those that were asked about."""
+    """The round trips of writes, for each of the requested peers."""
     reads: dict[int, RoundTrips]
     write_count: int
-    """Of all peers."""
+    """The number of writes measured to all peers, requested or not."""
     read_count: int
     window_ms: float
-    """The time that it is of."""
+    """The length of the period that the measurements cover."""
 
 
 class OneWayLatencies:
@@ -147,15 +134,15 @@ class OneWayLatencies:
 
     def __init__(self, now_ms: float) -> None:
         self._now: tuple[dict[int, RoundTrips], dict[int, RoundTrips]] = ({}, {})
-        """(writes, reads) since `_now_ms`."""
+        """The round trips of writes and of reads by peer, in the window that began at `_now_ms`."""
         self._before: tuple[dict[int, RoundTrips], dict[int, RoundTrips]] = ({}, {})
         self._now_ms = now_ms
         self._before_ms = now_ms
 
     def observe(self, peer: int, read: bool, round_trip_ms: float, age_ms: float, now_ms: float) -> None:
-        """`peer` answered a read or a write `round_trip_ms` after it was asked, in a frame of this age."""
+        """Record the round trip of a read or write to `peer`, and the age of its reply."""
         if now_ms - self._now_ms >= STALENESS_GENERATION_MS:
-            self._turn(now_ms)
+            self._next_window(now_ms)
         by_peer = self._now[read]
         round_trips = by_peer.get(peer)
         if round_trips is None:
@@ -163,22 +150,21 @@ class OneWayLatencies:
         round_trips.add(round_trip_ms, age_ms)
 
     def measured(self, now_ms: float, peers: Sequence[int]) -> Measured:
-        """What was measured in this generation and the one before, with the round trips of `peers`."""
+        """The measurements of this window and the previous one, with the round trips to `peers`."""
         if now_ms - self._now_ms >= STALENESS_GENERATION_MS:
-            self._turn(now_ms)
-        generations = (self._before, self._now)
+            self._next_window(now_ms)
+        windows = (self._before, self._now)
         counts = [
-            sum(round_trips.count for both in generations for round_trips in both[kind].values())
-            for kind in (False, True)
+            sum(round_trips.count for both in windows for round_trips in both[kind].values()) for kind in (False, True)
         ]
         by_peer = []
         for kind in (False, True):
-            known = {peer: [both[kind][peer] for both in generations if peer in both[kind]] for peer in peers}
+            known = {peer: [both[kind][peer] for both in windows if peer in both[kind]] for peer in peers}
             by_peer.append({peer: joined(found) for peer, found in known.items() if found})
         return Measured(by_peer[0], by_peer[1], counts[0], counts[1], now_ms - self._before_ms)
 
-    def _turn(self, now_ms: float) -> None:
-        """Begin a new generation; one that ended longer ago than it lasted is forgotten."""
+    def _next_window(self, now_ms: float) -> None:
+        """Begin a new window. The current one is kept as the previous, unless it is too old."""
         fresh = now_ms - self._now_ms < 2 * STALENESS_GENERATION_MS
         self._before = self._now if fresh else ({}, {})
         self._before_ms = self._now_ms if fresh else now_ms

@@ -1,15 +1,7 @@
-"""How stale reads may be: worked out from what was measured, when somebody asks (see `core.staleness`).
+"""Answers requests for staleness figures, by running trials on this node's measurements.
 
-Nothing is computed unless somebody looks, and then once for all who look within `STALENESS_KEPT_MS`. The work is cut
-into slices of about a millisecond, a turn of the loop each with a pause between, so that clients do not notice it; one
-computation is under way at a time, and who asks meanwhile waits for its turn.
-
-How long the coordinator's own copy takes is not in anybody's reply. It is timed here, by a few waits for the batch of
-the turn (`commit_queue`), which is what a put waits for.
-
-Invariants: every question is answered exactly once; the results kept are at most one for each n and durability.
-Rejected: a computation at intervals, whether or not anybody looks; asking all nodes for their measurements (each node
-knows its own links, and says whose they are).
+One computation runs at a time, in slices of about a millisecond, and its result is reused for `STALENESS_KEPT_MS`. The
+time of the coordinator's own write is in no reply, so it is measured here with a few waits for the commit queue.
 """
 
 from __future__ import annotations
@@ -42,11 +34,11 @@ from quorate.node.store import Admin
 
 Reply = Callable[[Admin | Failure], None]
 _Kind = tuple[int, bool]
-"""(n, synced): what buckets have in common whose figures are of the same trials."""
+"""A bucket's n, and whether it syncs. Buckets that agree in both share their trials."""
 
 
 class _Computed:
-    """What one computation came to."""
+    """The result of one computation, with its time and inputs."""
 
     __slots__ = ("at_ms", "measured", "trials")
 
@@ -57,7 +49,7 @@ class _Computed:
 
 
 class Staleness:
-    """Answers `node.store.Store.staleness`."""
+    """Implements `node.store.Store.staleness`."""
 
     def __init__(self, node: NodeContext) -> None:
         self._ports = node.ports
@@ -71,7 +63,7 @@ class Staleness:
         self._running = False
 
     def ask(self, bucket: bytes, reply: Reply) -> None:
-        """`bucket` empty: the defaults."""
+        """Reply with the figures of `bucket`, or of the default properties if it is empty."""
         try:
             if bucket:
                 check_bucket_name(bucket)
@@ -88,7 +80,7 @@ class Staleness:
             run(self._work(), lambda done: None)
 
     async def _work(self) -> None:
-        """Answer all that wait, one kind after the other."""
+        """Answer the waiting requests one after the other."""
         while self._waiting:
             bucket, reply = self._waiting.pop(0)
             reply(await self._answer(bucket))
@@ -104,7 +96,7 @@ class Staleness:
             if reason:
                 measured = self._peers.latencies.measured(now_ms, ())
                 return Admin({**self._head(bucket, view, measured), "ready": False, "reason": reason})
-            # Settings and clock may have moved on meanwhile; the trials are of what was asked.
+            # The computation has taken time.
             now_ms = self._ports.clock.monotonic_ms()
         found = self._kept[kind]
         trials = found.trials
@@ -139,7 +131,7 @@ class Staleness:
         }
 
     async def _compute(self, view: BucketView, kind: _Kind) -> str:
-        """Keep the figures for this kind; gives the reason if there can be none."""
+        """Run the trials for a kind of bucket, and keep the result. Returns the reason if that is impossible."""
         groups = self._groups(view)
         if not groups:
             return "this node is a replica of no key of such a bucket; ask another node"
@@ -160,7 +152,7 @@ class Staleness:
         return ""
 
     def _groups(self, view: BucketView) -> list[tuple[int, ...]]:
-        """The other replicas of keys that this node coordinates, from partitions all round the ring."""
+        """A sample of the sets of other replicas, from partitions that this node coordinates all around the ring."""
         own = [placement.others for placement in view.placements if placement.coordinates]
         if not own:
             return []
@@ -169,7 +161,7 @@ class Staleness:
         return whole[:: -(-len(whole) // STALENESS_GROUPS_MAX)]
 
     async def _time_commits(self, synced: bool) -> list[float]:
-        """How long some local commits take, in milliseconds; none if nothing is committed here."""
+        """The durations of a few local commits, in milliseconds. Empty if this node cannot commit."""
         found = []
         for _ in range(STALENESS_COMMITS):
             began_ms = self._ports.clock.monotonic_ms()
@@ -182,7 +174,7 @@ class Staleness:
 
 
 def _commit(storage: NodeStorage, synced: bool) -> Wait[bool]:
-    """Wait until the batch of this turn is as durable as a bucket asks; False: it never will be."""
+    """Wait until the current batch is written, and synced if `synced`. False if the disk has failed."""
 
     def start(resume: Callable[[bool], None]) -> None:
         storage.commits.wait(synced, lambda argument, durable: resume(durable), None)
@@ -191,6 +183,6 @@ def _commit(storage: NodeStorage, synced: bool) -> Wait[bool]:
 
 
 def _evenly(found: Sequence[float]) -> Draw:
-    """Draws one of a few measurements."""
+    """A `Draw` that picks one of the measurements `found`, each with equal chance."""
     count = len(found)
     return lambda chance: found[int(chance * count)]

@@ -1,22 +1,12 @@
-"""A write and a read of it, played over and over with latencies drawn from what was measured (Monte Carlo).
+"""Simulates many pairs of a write and a read, with latencies drawn from the measurements (Monte Carlo).
 
-The four latencies are those of the paper (Bailis et al., VLDB 2012, §5): a write takes `W` to become visible at a
-replica and `A` for its acknowledgement to come back; a read takes `R` to get there and `S` back. What differs from the
-paper is how this store works, and the trial follows the store:
+The model is that of Bailis et al. (VLDB 2012, §5), with two differences that follow this store: the coordinator is a
+replica, and a read asks only R replicas, including its coordinator.
 
-- The coordinator is a replica. Its own copy is there, and acknowledged, when it is committed locally.
-- A read asks R replicas, not all N: the coordinator reads its own copy at once, and R - 1 others.
+A trial's *lag* is how long after the write's acknowledgement a read must begin to see it. Each trial draws its
+latencies once, and gives the lag for every R and W. So a larger quorum never gets a longer lag by chance.
 
-One trial draws everything once, and judges all R and W by it. Acknowledgements in their order tell when the put is
-answered for each W; of the R replicas that a read asks, the one that would show the write first tells how long after
-the answer the read has to begin. That time is the trial's *lag*: a read that begins `t` after the answer sees the write
-if t ≥ lag. So the figures of all R and W are of the same draws, and never rise where they must not: asking one more
-replica, or waiting for one more acknowledgement, never makes a lag longer.
-
-Who coordinates the read? If it is who coordinated the write, its own copy shows it, whatever R and W are. Trials are of
-all other cases; the mixture is put together in `figures`, exactly and not by chance.
-
-Pure: the caller gives numbers in [0, 1), and decides how many trials are run at a time.
+A read on the write's own coordinator always sees it. Trials cover only the other reads, and `figures` adds those.
 """
 
 from __future__ import annotations
@@ -38,19 +28,18 @@ class Link(msgspec.Struct, frozen=True):
     write_away: Draw
     write_back: Draw
     read_away: Draw | None = None
-    """None: no reads were measured. They are then taken to arrive at once, which is when they see least."""
+    """None if no reads were measured. Reads are then assumed to arrive immediately, when they see the least."""
     read_back: Draw | None = None
 
 
 def lags(
     commit_ms: float, visible_ms: Sequence[float], acknowledged_ms: Sequence[float], arrives_ms: Sequence[float]
 ) -> list[list[float]]:
-    """How long after its acknowledgement a write is seen: `[w - 1][r - 1]`.
+    """The lag for each W and R, as `[w - 1][r - 1]`. A lag of 0 or less means that every read sees the write.
 
-    All times but the last count from the beginning of the write. `commit_ms`: when the writer's own copy is there.
-    `visible_ms`, `acknowledged_ms`: when that of each replica is, in the order in which the read asks them (the writer
-    among them, with its own), and when the writer knows of it. `arrives_ms`: how long after its beginning the read is
-    at each. A lag that is not above 0 means that every read sees the write.
+    From the start of the write, `commit_ms` is when the coordinator has stored it, `visible_ms` when each replica has,
+    in the order in which the read asks them, and `acknowledged_ms` when the other replicas' acknowledgements arrive.
+    `arrives_ms` is how long the read takes to reach each replica.
     """
     seen_from = []
     least = visible_ms[0] - arrives_ms[0]
@@ -60,16 +49,16 @@ def lags(
     return [[seen - answered for seen in seen_from] for answered in sorted([commit_ms, *acknowledged_ms])]
 
 
-class Element:
-    """What the trials have come to for one R and W whose quorums need not overlap."""
+class LagCounts:
+    """Histograms of the lags for one R and W whose quorums need not overlap."""
 
     __slots__ = ("by_time", "lags")
 
     def __init__(self) -> None:
         self.by_time = [0] * (len(TIMES_MS) + 1)
-        """Lags up to each of `TIMES_MS`, and above the previous one."""
+        """The number of lags in each interval that ends at one of `TIMES_MS`, and above the last."""
         self.lags = [0] * (BUCKETS + 1)
-        """At 0 those that are not above 0; from 1 on by their buckets."""
+        """The number of lags that are 0 or less, followed by the histogram of the others."""
 
     def add(self, lag_ms: float) -> None:
         if lag_ms <= 0.0:
@@ -81,20 +70,20 @@ class Element:
 
 
 class Trials:
-    """Trials of one bucket's replicas. All R and W at once."""
+    """Runs the trials for one kind of bucket, for all R and W together."""
 
     def __init__(self, commit: Draw, groups: Sequence[Sequence[Link]], random: Callable[[], float]) -> None:
-        """`commit`: how long the coordinator's own copy takes. `groups`: sets of other replicas, equally many in each,
-        that keys of the bucket have; trials take them in turn."""
+        """`commit` draws the time of a local write. Trials cycle through `groups`, equally large sets of other
+        replicas."""
         self.others = len(groups[0])
         assert all(len(group) == self.others for group in groups)
         self.replicas = n = self.others + 1
         self.done = 0
-        self.elements = {(r, w): Element() for r in range(1, n + 1) for w in range(1, n + 1) if r + w <= n}
+        self.lag_counts = {(r, w): LagCounts() for r in range(1, n + 1) for w in range(1, n + 1) if r + w <= n}
         self.write_waits = [[0] * BUCKETS for _ in range(n)]
-        """By w - 1: how long puts wait for their acknowledgements."""
+        """For each w, from 1: the histogram of how long puts wait for their acknowledgements."""
         self.read_waits = [[0] * BUCKETS for _ in range(n)]
-        """By r - 1: how long gets wait for other replicas."""
+        """For each r, from 1: the histogram of how long gets wait for other replicas."""
         self.reads_known = all(link.read_away is not None for group in groups for link in group)
         self._commit = commit
         self._groups = groups
@@ -116,22 +105,22 @@ class Trials:
         self._note_read_waits(group, order)
         if not order:
             return
-        # The first of the order coordinates the read, at its own copy; then it asks the others and the writer.
+        # The first replica in `order` coordinates the read. It then asks the others, and the writer (-1).
         asked = order[1:]
         asked.insert(int(random() * (len(asked) + 1)), -1)
         visible_in_order = [visible_ms[order[0]]]
         arrives_ms = [0.0]
         for place in asked:
             visible_in_order.append(commit_ms if place < 0 else visible_ms[place])
-            # The links of another node are not known here: they are taken to be like this node's to the same replica.
+            # Another node's latencies are unknown here, and are assumed to be like this node's.
             read_away = group[order[0] if place < 0 else place].read_away
             arrives_ms.append(0.0 if read_away is None else read_away(random()))
         found = lags(commit_ms, visible_in_order, acknowledged_ms, arrives_ms)
-        for (r, w), element in self.elements.items():
-            element.add(found[w - 1][r - 1])
+        for (r, w), counts in self.lag_counts.items():
+            counts.add(found[w - 1][r - 1])
 
     def _order(self) -> list[int]:
-        """The other replicas, shuffled."""
+        """The indexes of the other replicas, in random order."""
         order = list(range(self.others))
         for place in range(self.others - 1, 0, -1):
             other = int(self._random() * (place + 1))
@@ -139,7 +128,7 @@ class Trials:
         return order
 
     def _note_read_waits(self, group: Sequence[Link], order: Sequence[int]) -> None:
-        """How long a get by this node waits if it asks the others in this order."""
+        """Record how long a get on this node waits for each r, if it asks the other replicas in `order`."""
         if not self.reads_known:
             return
         random = self._random
