@@ -47,8 +47,7 @@ from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexesDoc
 from quorate.node.pages.layout import hidden_before
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
-from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
-from quorate.node.reports.key_counts import CountRequest
+from quorate.node.reports.bucket_sizes import CountRequest, SizesPage, SizesRequest
 from quorate.node.requests import PutRequest
 from quorate.node.restore.merged_backups import Source
 from quorate.node.transactions.protocol import Transactions

@@ -5,7 +5,7 @@ deleted or replaced while one member of a region is away, and that member rescue
 
 1. A write with w=1 checks for *contact*: a recent answer from another member of the region. The command that changes
    the bucket replies only after older contacts have run out, so a write with contact began before that reply.
-2. A write without contact is *lone*. It is stored with a `Span`, and under a new actor, so that counter shards and
+2. A write without contact is *lone*. It is stored with a `LoneSpan`, and under a new actor, so that counter shards and
    HyperLogLogs hold only lone additions (`node.buckets.lone_spans`).
 3. On its next contact, the member copies its lone writes from retired epochs into the live ones
    (`node.buckets.late_writes`). They count as concurrent with the values there.
@@ -44,7 +44,7 @@ _DRIFT: Final = 0.001
 """The largest assumed difference between the rates of two clocks."""
 
 
-class Span(msgspec.Struct, frozen=True, array_like=True):
+class LoneSpan(msgspec.Struct, frozen=True, array_like=True):
     """A period in which this member began lone writes."""
 
     first_actor: int
@@ -65,7 +65,7 @@ class Span(msgspec.Struct, frozen=True, array_like=True):
         return age_ms > change_age_ms * (1 + _DRIFT) - REPLY_DELAY_MS / 2
 
 
-def joined(spans: Sequence[Span]) -> Span:
+def joined(spans: Sequence[LoneSpan]) -> LoneSpan:
     """One span that covers all `spans`, which must be ordered by their beginnings."""
     return replace(
         spans[-1],
@@ -76,7 +76,7 @@ def joined(spans: Sequence[Span]) -> Span:
     )
 
 
-def thinned(spans: list[Span]) -> list[Span]:
+def thinned(spans: list[LoneSpan]) -> list[LoneSpan]:
     """Keep the number of spans within `SPANS_MAX`, by joining the two neighbours that are shortest together."""
     if len(spans) <= SPANS_MAX:
         return spans
@@ -90,7 +90,7 @@ def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[i
     return any(sum(member in away for member in members) >= needed for members, needed in groups)
 
 
-def written_in(span: Span, pages: PageSet, record: Record, bucket_epoch: int) -> Record | None:
+def written_in(span: LoneSpan, pages: PageSet, record: Record, bucket_epoch: int) -> Record | None:
     """The part of `record` that this member wrote from the beginning of `span` on, or None. Raises `PagesMissing`.
 
     The events get new actors. Their own would cover earlier events, which a restore may have made live again.

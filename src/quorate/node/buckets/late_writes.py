@@ -25,7 +25,7 @@ from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.net.waits import pause, run, survive
 from quorate.node.buckets.bucket_epochs import ENTRIES_MAX, BucketEpochs
-from quorate.node.buckets.late_write_rules import Span, joined, written_in
+from quorate.node.buckets.late_write_rules import LoneSpan, joined, written_in
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.buckets.messages import ContactAsk, ContactReply
 from quorate.node.context import NodeContext
@@ -132,7 +132,9 @@ class _Rescue:
     """One pass that copies late writes. It keeps the ring of its start: a later change also deletes what it has
     copied."""
 
-    def __init__(self, node: NodeContext, lone_writes: LoneWrites, streamer: RangeStreamer, spans: list[Span]) -> None:
+    def __init__(
+        self, node: NodeContext, lone_writes: LoneWrites, streamer: RangeStreamer, spans: list[LoneSpan]
+    ) -> None:
         self._node = node
         self._ports = node.ports
         self._storage = node.storage
@@ -140,7 +142,7 @@ class _Rescue:
         self._spans = spans
         self._lone_writes = lone_writes
         self._streamer = streamer
-        self._late: dict[bytes, Span | None] = {}
+        self._late: dict[bytes, LoneSpan | None] = {}
         """Caches the results of `_late_span`."""
 
     async def run(self) -> None:
@@ -159,7 +161,7 @@ class _Rescue:
                     for copy in chunk.copies:
                         self._copy(copy, span)
 
-    async def _late_span(self, stored: bytes) -> Span | None:
+    async def _late_span(self, stored: bytes) -> LoneSpan | None:
         """The span that covers all late writes to a stored bucket, or None if there are none."""
         if not self._table.is_retired(stored) or self._node.view.bucket(stored).serialised:
             return None
@@ -193,7 +195,7 @@ class _Rescue:
         ]
         return max(ages_ms) + clock.monotonic_ms() - asked_ms if ages_ms else None
 
-    def _copy(self, copy: Copy, span: Span) -> None:
+    def _copy(self, copy: Copy, span: LoneSpan) -> None:
         """Store the late writes of a record here, and as hints for the other replicas."""
         storage, (partition, stored, own_key) = self._storage, split_storage_key(copy.key)
         try:

@@ -11,7 +11,7 @@ import msgspec
 
 from quorate.base.node_ports import Ports
 from quorate.dynamo.versions.storage import Storage
-from quorate.node.buckets.late_write_rules import SPAN_MS, Span, joined, thinned
+from quorate.node.buckets.late_write_rules import SPAN_MS, LoneSpan, joined, thinned
 from quorate.node.membership.view import NodeView
 from quorate.storage.documents import load_whole, sealed
 
@@ -28,8 +28,8 @@ class LoneSpans:
         self._view = view
         self._storage = storage
         stored = load_whole(ports.engine, SPANS_KEY)
-        self._spans = [] if stored is None else msgspec.msgpack.decode(stored, type=list[Span])
-        self._taken: list[Span] = []
+        self._spans = [] if stored is None else msgspec.msgpack.decode(stored, type=list[LoneSpan])
+        self._taken: list[LoneSpan] = []
         """The spans whose writes are being copied."""
         self._open_until_ms = float("-inf")
 
@@ -52,7 +52,7 @@ class LoneSpans:
         staged = sorted({entry.staged for entry in (table.shared, *table.buckets.values()) if entry.staged is not None})
         self._open_until_ms = ends_ms = now_ms + SPAN_MS
         time = self._storage.hybrid_clock.tick(wall_ms)
-        span = Span(self._storage.first_actor, time, self._view.version, staged, ends_ms, wall_ms + SPAN_MS)
+        span = LoneSpan(self._storage.first_actor, time, self._view.version, staged, ends_ms, wall_ms + SPAN_MS)
         self._spans = thinned([*self._spans, span])
         self._save()
 
@@ -60,7 +60,7 @@ class LoneSpans:
         """Make the next lone write begin a new span, because the ring has changed."""
         self._open_until_ms = float("-inf")
 
-    def take(self) -> list[Span]:
+    def take(self) -> list[LoneSpan]:
         """Return all spans for a rescue, now that this node has contact again. They stay until `forget_taken`."""
         self._storage.first_actor = 0
         self.end_span()

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -36,3 +37,15 @@ class SizesPage(msgspec.Struct, frozen=True):
     """Where the next page begins; empty on the last page."""
     complete: bool = True
     """False if no replica of some partition was asked. Its keys are then missing from the figures."""
+
+
+# The request for an exact number of keys (`node.reports.key_count`).
+
+
+class CountRequest(NamedTuple):
+    bucket: bytes
+    """The only bucket to count, or empty for all."""
+    counts: Callable[[bytes], bool]
+    """Returns True for the name of each bucket whose keys should be counted."""
+    is_wanted: Callable[[], bool]
+    """Returns False once the caller no longer needs the result, which ends the count."""

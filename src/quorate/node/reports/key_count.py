@@ -29,8 +29,7 @@ from quorate.net.waits import Wait, pause, run, together
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import lives
-from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX
-from quorate.node.reports.key_counts import CountRequest
+from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, CountRequest
 from quorate.node.reports.messages import CountAsk, CountReply
 from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.envelope import unpack

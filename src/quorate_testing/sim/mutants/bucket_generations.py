@@ -12,7 +12,7 @@ from quorate.dynamo.versions.actor import make_actor, member_of
 from quorate.node.buckets import epoch_changes, late_writes
 from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.buckets.dropped_buckets import DroppedBuckets
-from quorate.node.buckets.late_write_rules import Span
+from quorate.node.buckets.late_write_rules import LoneSpan
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_spans import LoneSpans
 from quorate.node.buckets.vacant_buckets import VacantBuckets
@@ -66,7 +66,7 @@ def late_writes_are_discarded(patches: Patches) -> None:
 
 @mutant("A member that was cut off also keeps what it wrote before a bucket was replaced.", ("model",), SEPARATED, WHY)
 def early_writes_count_as_late(patches: Patches) -> None:
-    patches.replace(Span, "is_before", lambda *arguments: False)
+    patches.replace(LoneSpan, "is_before", lambda *arguments: False)
 
 
 @mutant("A cut-off member continues its old partial sums, so a deleted count returns.", ("model",), SEPARATED, WHY)

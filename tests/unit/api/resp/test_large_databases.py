@@ -12,7 +12,7 @@ from quorate.base.failure import Failure
 from quorate.data import listing
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.reports import key_count
-from quorate.node.reports.key_counts import CountRequest
+from quorate.node.reports.bucket_sizes import CountRequest
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 

@@ -16,8 +16,7 @@ from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.reports import bucket_census
-from quorate.node.reports.bucket_sizes import SizesRequest
-from quorate.node.reports.key_counts import CountRequest
+from quorate.node.reports.bucket_sizes import CountRequest, SizesRequest
 from quorate.node.store import Admin, KeysRequest, MembershipChange
 from quorate.node.transactions.protocol import APPLY, COMMIT
 from tests.unit.bucket_commands import delete, done, sizes, step, stored, write

@@ -28,7 +28,7 @@ from quorate.base.limits import SLOTS
 from quorate.data import listing
 from quorate.data.failures import Failed
 from quorate.data.key_patterns import KeyPattern
-from quorate.node.reports.key_counts import CountRequest
+from quorate.node.reports.bucket_sizes import CountRequest
 from quorate.node.store import Admin
 
 LISTED_KEYS_MAX: Final = 10_000
