@@ -1,4 +1,4 @@
-"""What a process of ours does to itself, whichever it is: a node, a command, a load generator."""
+"""Tunes the current process: its garbage collector, its memory allocator and its standard output."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ import sys
 from typing import Final
 
 _GC_THRESHOLDS: Final = (50_000, 50, 100)
-"""What requests allocate dies by reference counting; the collector only has to find the rare cycle."""
+"""Reference counting frees what requests allocate, so the collector only has to find rare cycles."""
 _REUSED_BYTES: Final = 1024 * 1024
 
 
 def settle_garbage_collector() -> None:
-    """Everything made so far lives as long as the process: the collector need never look at it again."""
+    """Exempt all existing objects from garbage collection, because they live as long as the process."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*_GC_THRESHOLDS)
@@ -38,10 +38,8 @@ def settle_allocator() -> None:
 
 
 def turn_stdout_to_nowhere() -> None:
-    """Nobody reads it any more: what is left in it would be written once more at exit, and fail loudly.
-
-    Raises `OSError`, and `ValueError` if there is no stdout.
-    """
+    """Redirect a closed stdout to the null device, so that Python's flush at exit cannot fail. Raises `OSError`,
+    `ValueError`."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, sys.stdout.fileno())
     os.close(nowhere)

@@ -1,9 +1,7 @@
-"""Errors, as one small tree in which each class says who is to blame and what is known.
+"""The exceptions that Quorate raises.
 
-Three outcomes exist for a request, and each class stands for exactly one of them:
-done (no error), *not done* and will never be (`CallerError`, `ConditionNotMet`, `Unavailable`), *may be done*
-(`OutcomeUnknown`).
-Our own bugs are assertions, never these classes.
+A request has three outcomes: done (no error), *not done* (`CallerError`, `ConditionNotMet`, `Unavailable`) and
+*unknown* (`OutcomeUnknown`). Our own bugs raise assertions, never these classes.
 """
 
 from __future__ import annotations
@@ -29,12 +27,12 @@ class Forbidden(CallerError):
 
 
 class ConditionNotMet(QuorateError):
-    """The key does not hold what the write was made for, so nothing was done."""
+    """The key does not meet the write's condition, so nothing was done."""
 
     def __init__(self, message: str, got: Any = None) -> None:
         super().__init__(message)
         self.got = got
-        """What the key held instead, as a get returns it: decide again, and put with its `context`."""
+        """What the key held, as a get returns it. Use its `context` for another attempt."""
 
 
 class LockNotHeld(QuorateError):
@@ -56,7 +54,7 @@ class Overloaded(Unavailable):
 class OutcomeUnknown(QuorateError):
     """A write may or may not have been done: it left for at least one replica and no quorum answered in time."""
 
-    __slots__ = ("repeat",)  # And not in the instance's dictionary, with which errors are pickled.
+    __slots__ = ("repeat",)  # A slot keeps the callback out of the instance's dictionary, so the error can be pickled.
 
     def __init__(self, *details: object) -> None:
         super().__init__(*details)
@@ -83,7 +81,7 @@ class PeerError(QuorateError):
 
 
 class StorageError(QuorateError):
-    """The node's own disk failed (ENOSPC, EIO, read-only). The node fences itself and stops acknowledging."""
+    """The node's own disk has failed (ENOSPC, EIO, read-only). The node stops accepting writes."""
 
 
 class DamagedRecord(StorageError):

@@ -31,9 +31,9 @@ _CODES: Final = {code.value: code for code in Code}
 
 
 class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
-    """Why a request failed: `unknown`: it may be done. All others: it is not.
+    """Why a request failed. With the kind `unknown` it may have been done, and with any other it was not.
 
-    `stale` is between nodes alone: not done, since the request was placed by an older ring than the answerer's.
+    Only peers see `stale`, which means that the request was sent under an older ring.
     """
 
     kind: FailureKind

@@ -26,4 +26,4 @@ UPGRADE_ADVICE: Final = (
     "Stop all nodes, then start them with Quorate 0.11 or later. Or upgrade them to 0.10 first, and run `quorate level "
     "raise`"
 )
-"""The two ways from a lower level."""
+"""The error's advice for a cluster below that level."""

@@ -1,22 +1,16 @@
-"""Names and places of keys: RESP names, slots, and the byte strings under which records are stored.
+"""Key names: in RESP, as Redis Cluster slots, and in storage.
 
-Redis clients send any bytes as a name. A name is `bucket:key` if a valid bucket name is before its first colon.
-All other names are keys of the default bucket as they are: `alice`, `:1:alice`, or 65 bytes and then a colon.
-
-The default bucket can also have a key that looks like `bucket:key`, through HTTP or the Python client. Its name has
-`default:` in front. Any other name that begins with `default:` is a bare key, like `alice`.
+A RESP name is `bucket:key` if a valid bucket name precedes its first colon. Any other name, such as `alice` or
+`:1:alice`, is a key of the default bucket. If a key of the default bucket looks like `bucket:key`, its name has
+`default:` in front.
 
 Invariants:
-- Each (bucket, key) pair has exactly one name, and each name is that of one pair. Redis Cluster clients compute the
-  slot from the name that they send, so a second name for a key would have another slot.
-- The name alone decides the slot, whichever interface the key came by.
-- slot = CRC16 (XMODEM) of the canonical name, or of its `{tag}`, modulo 16384, as in Redis Cluster; that is what
-  lets every Redis Cluster client route straight to a coordinator.
-- A storage key starts with its partition, so that a partition is one contiguous range: cheap to stream, hash, drop.
 
-Rejected: `default:alice` as an alias of `alice` (their slots differ); refusing that prefix (Redis software that uses it
-would fail); a leading colon for the default bucket (`:1:alice` would be listed as `1:alice`); no colons in its keys
-(users expect `user:1` to work).
+- Each (bucket, key) has exactly one name. Redis Cluster clients compute the slot from the name, so an alias such as
+  `default:alice` for `alice` would have another slot.
+- The slot is the CRC16 of the name or of its `{tag}`, modulo 16384, as in Redis Cluster. So any Redis Cluster client
+  can send a request straight to a replica.
+- A storage key starts with its partition, so a partition is one range that is cheap to stream, hash and drop.
 """
 
 from __future__ import annotations
@@ -32,7 +26,7 @@ from quorate.base.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX, SLOTS
 
 DEFAULT_BUCKET: Final = b"default"
 ALL_BUCKETS: Final = b""
-"""In requests that list keys."""
+"""The bucket name that selects all buckets in a listing."""
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 _SLOT_MASK: Final = SLOTS - 1
 _SPACE: Final = 0x20
@@ -44,11 +38,11 @@ BUCKET_SUFFIX_BYTES: Final = 9
 _KEY_HASH_MASK: Final = 0xFFFF_FFFF
 _crc: Final = crc_hqx
 _hash: Final = xxh3_64_intdigest
-"""Names that compiled code need not look up each time."""
+"""Compiled code calls a `Final` alias without looking it up."""
 
 
 def stored_bucket(name: bytes, bucket_epoch: int) -> bytes:
-    """What stands for a bucket epoch in storage keys and in requests between nodes."""
+    """The name under which one epoch of a bucket appears in storage keys and in requests between nodes."""
     return name + bucket_epoch.to_bytes(BUCKET_SUFFIX_BYTES, "big") if bucket_epoch else name
 
 
@@ -57,7 +51,7 @@ def _has_suffix(stored: bytes) -> bool:
 
 
 def bucket_name(stored: bytes) -> bytes:
-    """The name of a stored bucket."""
+    """The bucket's name without its epoch."""
     return stored[:-BUCKET_SUFFIX_BYTES] if _has_suffix(stored) else stored
 
 
@@ -66,7 +60,7 @@ def bucket_epoch_of(stored: bytes) -> int:
 
 
 def bucket_prefixes(partition: int, name: bytes) -> list[bytes]:
-    """What the storage keys of a bucket begin with, in order: in bucket epoch 0, and in all later ones."""
+    """The prefixes of a bucket's storage keys in `partition`: first for epoch 0, then for all later epochs."""
     return [storage_key(partition, name, b""), storage_key(partition, stored_bucket(name, 1), b"")[:-8]]
 
 
@@ -90,7 +84,7 @@ def canonical_name(bucket: bytes, key: bytes) -> bytes:
 
 
 def _names_bucket(name: bytes) -> bool:
-    """Is there a bucket's name before a colon, after any number of `default:`?"""
+    """True if a valid bucket name precedes a colon, after any number of `default:`."""
     begin = 0
     while name.startswith(_DEFAULT_PREFIX, begin):
         begin += len(_DEFAULT_PREFIX)
@@ -135,8 +129,7 @@ def storage_key(partition: int, bucket: bytes, key: bytes) -> bytes:
 
 
 def listed_key(partition: int, bucket: bytes, key: bytes) -> bytes:
-    """The storage key of a key as listings of `bucket` show it. Those of all buckets show storage keys without their
-    partition."""
+    """The storage key of a listed key. A listing of all buckets shows storage keys without their partition."""
     return partition.to_bytes(2, "big") + key if bucket == ALL_BUCKETS else storage_key(partition, bucket, key)
 
 
@@ -152,16 +145,14 @@ def split_storage_key(stored: bytes) -> tuple[int, bytes, bytes]:
 
 
 def is_storage_key(stored: bytes, partitions: int) -> bool:
-    """Is `stored` a storage key in a ring of so many partitions?
-
-    Whether its key belongs into that partition is not asked: in another one, nobody finds it, and it does no harm.
-    """
+    """True if `stored` is a well-formed storage key. It is not checked against its partition, since a misplaced key is
+    harmless."""
     return len(stored) > 3 and 0 < stored[2] <= len(stored) - 3 and stored[0] << 8 | stored[1] < partitions
 
 
 def key_hash(stored: bytes) -> int:
-    """32 bits that stand for the bucket and key of a storage key, never 0: a context carries them, so that the context
-    of another key is recognised. The bits above them come from the bucket epoch."""
+    """A non-zero hash of a storage key's bucket and key, with the bucket epoch above its 32 bits. A context carries it,
+    so that a put with another key's context can be refused."""
     end = 3 + stored[2] if len(stored) > 2 else 0
     if not 3 + BUCKET_SUFFIX_BYTES < end <= len(stored) or stored[end - BUCKET_SUFFIX_BYTES]:
         return _hash(stored[2:]) & _KEY_HASH_MASK or 1
@@ -181,7 +172,7 @@ def is_same_bucket_epoch(one: int, other: int) -> bool:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The smallest byte string above everything that starts with `prefix`, itself the beginning of a storage key."""
+    """The smallest byte string above all storage keys that start with `prefix`."""
     stripped = prefix.rstrip(b"\xff")
     assert stripped, "a storage key starts with its partition, which is below 0x4000"
     return stripped[:-1] + bytes([stripped[-1] + 1])

@@ -1,18 +1,10 @@
-"""What a node measures of its clients' requests: how many ended how, and how long they took.
+"""Counts the outcomes and latencies of the requests that a node coordinates.
 
-Latencies are judged at the 99.9th percentile (SOSP 2007, §2.2), so they are kept in a histogram and never as a mean.
-Its buckets are log-linear: each power of two of milliseconds is cut into `STEPS` equal parts, so that the end of a
-bucket is at most a quarter above any latency in it, from `LOWEST_MS` to over a minute, with 84 numbers in a plain list.
-Recording is a few halvings and an addition.
+Latency is judged at the 99.9th percentile (SOSP 2007, §2.2), so it is kept in a histogram. Each power of two of
+milliseconds has `STEPS` buckets, which bounds the error at a quarter. An HDR histogram would cost twenty times as much
+in Python, and a sample of recent requests would miss the rare slow ones.
 
-Histograms only grow. What happened lately is the difference to an earlier copy (`RecentLatencies`), taken when somebody
-looks, so that nobody pays while nobody does.
-
-Rejected: an HDR histogram (three digits cost twenty times as much for each record in Python, and scrapes could not use
-them); a sample of the last requests (loses exactly the rare slow ones that p99.9 is about).
-
-Only the coordinator measures, from the start of a request to its quorum. Under load it times one request in eight.
-Measuring in each front end too would cost two more clock readings per request.
+Histograms only grow. Recent quantiles are the difference to an earlier copy, computed only on request.
 """
 
 from __future__ import annotations
@@ -30,15 +22,14 @@ BOUNDS_MS: Final[tuple[float, ...]] = tuple(
     for exponent in range(LOWEST_EXPONENT, HIGHEST_EXPONENT)
     for step in range(STEPS)
 )
-"""Upper ends of the buckets. Exclusive, but for a latency that is one to the last digit. What lies above the last one
-has a bucket of its own."""
+"""The exclusive upper bound of each bucket. One further bucket holds all larger latencies."""
 BUCKETS: Final = len(BOUNDS_MS) + 1
 WINDOW_MS: Final = 10_000.0
-"""How much time "lately" covers at least."""
+"""The shortest period that recent quantiles cover."""
 QUANTILES: Final = {"p50": 0.5, "p99": 0.99, "p999": 0.999}
 
 GET_RESULTS: Final = ("ok", "siblings", "not_found", "caller", "unavailable", "overloaded", "unknown")
-"""How gets end: one value, several, none; or a `base.failure.Failure` of that kind."""
+"""The outcomes of gets: one value, siblings, no value, or a kind of `Failure`."""
 PUT_RESULTS: Final = ("ok", "caller", "unavailable", "overloaded", "unknown")
 
 
@@ -74,10 +65,7 @@ class LatencyHistogram:
 
 
 def quantile_ms(counts: Sequence[int], quantile: float) -> float | None:
-    """The latency that this share of the requests did not exceed, up to the width of its bucket; None without any.
-
-    The upper end of the bucket is given: never too good. Above the last bound, that bound.
-    """
+    """The upper bound of the bucket that holds this quantile, or None if there were no requests."""
     total = sum(counts)
     if not total:
         return None
@@ -90,14 +78,16 @@ def quantile_ms(counts: Sequence[int], quantile: float) -> float | None:
 
 
 class RecentLatencies:
-    """The quantiles of a histogram over the last `WINDOW_MS` to twice that, or since somebody last looked."""
+    """The quantiles of a histogram over the last one or two `WINDOW_MS`, or since the previous call if that is longer
+    ago."""
 
     def __init__(self, histogram: LatencyHistogram, now_ms: float) -> None:
         self._histogram = histogram
         self._older = self._newer = (now_ms, [0] * BUCKETS)
 
     def describe(self, now_ms: float) -> dict[str, float | None]:
-        """`p50`, `p99`, `p999` in milliseconds (None: no requests), `count`, and `window_s`, the time they are of."""
+        """Returns `p50`, `p99` and `p999` in milliseconds (None without requests), their `count`, and the period
+        `window_s`."""
         if now_ms - self._newer[0] >= WINDOW_MS:
             self._older, self._newer = self._newer, (now_ms, self._histogram.counts.copy())
         since_ms, before = self._older
@@ -107,11 +97,9 @@ class RecentLatencies:
 
 
 class Measures:
-    """Of the requests that this node coordinated, or refused to.
+    """The requests that this node has coordinated or refused. Latency runs from a request's start to its quorum.
 
-    Latency is the coordinator's: from the moment it takes the request up until it has its quorum and answers. Under
-    load one request in a few is timed and stands for as many (`dynamo.quorum.request_outcomes`); results are counted
-    one by one.
+    Under load, only a sample of the requests is timed (`dynamo.quorum.request_outcomes`), but all are counted.
     """
 
     __slots__ = ("get_latency", "gets", "put_latency", "puts", "recent")
@@ -127,5 +115,5 @@ class Measures:
         }
 
     def requests(self) -> dict[str, dict[str, int]]:
-        """Kind → result → how many."""
+        """The number of gets and of puts, by outcome."""
         return {"get": self.gets.copy(), "put": self.puts.copy()}

@@ -1,7 +1,5 @@
-"""Who this node is, and what it reaches the world through.
-
-Everything that a part does outside of itself goes through here, so the simulator runs the parts as they are.
-"""
+"""Bundles a node's number, its options and its ports. The simulator passes virtual ports, and runs the node
+unchanged."""
 
 from __future__ import annotations
 
@@ -12,7 +10,7 @@ from quorate.base.ports import Clock, Engine, Rng, Scheduler, Transport
 
 
 class Ports:
-    """Made once, when the node is assembled; only `options` may change."""
+    """Created once for each node. Only `options` may be replaced later."""
 
     __slots__ = ("clock", "counters", "engine", "number", "options", "rng", "scheduler", "transport")
 
@@ -27,7 +25,7 @@ class Ports:
         options: NodeOptions,
     ) -> None:
         self.number: Final = number
-        """This member's own."""
+        """This node's member number."""
         self.engine: Final = engine
         self.transport: Final = transport
         self.clock: Final = clock
@@ -36,7 +34,7 @@ class Ports:
         self.options = options
         """Replaced as a whole when an operator changes a limit."""
         self.counters: Final[dict[str, int]] = {}
-        """Event → how often it has happened: for operators, and never for a decision."""
+        """How often each event has happened. The counters are only for operators, and never affect a decision."""
 
     def count(self, event: str, times: int = 1) -> None:
         self.counters[event] = self.counters.get(event, 0) + times

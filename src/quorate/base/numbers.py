@@ -21,7 +21,7 @@ _ZERO: Final = 0x30
 
 
 def number_of(text: bytes) -> Number | None:
-    """The number in `text`: an integer only if it is written as Redis writes them. None: there is none."""
+    """Parse `text`, or return None. It is an integer only if it is written as Redis writes integers."""
     if (number := decimal_in(text, 0, len(text))) > 0 and text[0] != _ZERO:
         return number
     if len(text) <= 20 and text.removeprefix(b"-").isdigit():
@@ -38,7 +38,7 @@ def number_of(text: bytes) -> Number | None:
 
 
 def total(numbers: Sequence[int | float | Decimal]) -> Number:
-    """The sum: an integer if all are."""
+    """Add `numbers`. The sum is an integer if all of them are."""
     whole = 0
     for number in numbers:
         if not isinstance(number, int):
@@ -54,12 +54,12 @@ def _decimal_total(numbers: Sequence[int | float | Decimal]) -> Decimal:
 
 
 def amount_of(number: Number) -> int | float:
-    """As an element holds it (`ranges.Amount`)."""
+    """Convert `number` to the type in which an element stores it."""
     return number if isinstance(number, int) and -COUNT_MAX - 1 <= number <= COUNT_MAX else float(number)
 
 
 def text_of(number: Number) -> bytes:
-    """Without an exponent, and without a fraction that is 0."""
+    """Format `number` without an exponent and without trailing zeros."""
     if isinstance(number, int):
         return str(number).encode()
     text = format(number, "f")

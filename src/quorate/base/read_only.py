@@ -1,7 +1,7 @@
-"""The fence: the reasons why this node takes no writes. While there is one, it is *fenced*; it still answers reads.
+"""Read-only mode: the reasons why this node accepts no writes. It still answers reads.
 
-A node without room goes on with all that makes room: it hands over hints and the partitions that it no longer
-replicates, fills new nodes, and deletes what it may. So adding nodes helps a cluster whose disks are full.
+A node with a full disk continues everything that frees space: it delivers hints, hands over partitions and removes
+tombstones. So adding nodes helps a full cluster.
 """
 
 from __future__ import annotations
@@ -10,36 +10,36 @@ from enum import IntEnum
 
 
 class Cause(IntEnum):
-    """The gravest first. Those from `DISK_FULL` on end without a restart."""
+    """The causes, gravest first. Those from `DISK_FULL` on can end without a restart."""
 
     ENDED = 0
-    """It is no member any more, or another process lives with its identity."""
+    """The node is no longer a member, or another process has its identity."""
     DISK_FAILED = 1
     DISK_FULL = 2
     RESERVE_USED = 3
-    """The free space would not suffice for the engine's next flush and merge."""
+    """The free space would not suffice for the engine's next flush and compaction."""
     DISK_BEHIND = 4
-    """The engine has too much to flush or merge."""
+    """The engine has too much to flush or compact."""
     NEARLY_FULL = 5
-    """It sets only `ReadOnlyMode.no_growth`."""
+    """The node still accepts writes that add no data (`ReadOnlyMode.no_growth`)."""
 
 
 class ReadOnlyMode:
-    """One node's."""
+    """The causes that currently apply to one node."""
 
     __slots__ = ("_reasons", "broken", "no_growth", "reason")
 
     def __init__(self) -> None:
         self._reasons: dict[Cause, str] = {}
         self.reason = ""
-        """The gravest reason, for people; empty: the node is not fenced."""
+        """The message for the gravest cause, or empty if the node accepts writes."""
         self.broken = ""
-        """The same, unless the disk is merely full or behind."""
+        """Like `reason`, but empty if the disk is merely full or behind."""
         self.no_growth = ""
         """Why this node coordinates no write that adds data: `reason`, or else that the disk is nearly full."""
 
     def enter(self, cause: Cause, reason: str) -> bool:
-        """Fence the node. False: it was fenced for that already, and the first reason stands."""
+        """Add a cause. Returns False if it already applied, and then keeps the first reason."""
         if cause in self._reasons:
             return False
         self._reasons[cause] = reason
@@ -47,7 +47,7 @@ class ReadOnlyMode:
         return True
 
     def lift(self, cause: Cause) -> bool:
-        """False: there was no such reason."""
+        """Remove a cause. Returns False if it did not apply."""
         if self._reasons.pop(cause, None) is None:
             return False
         self._settle()

@@ -1,13 +1,10 @@
-"""Operations of many steps, written as coroutines and driven by callbacks.
+"""Runs coroutines from callbacks, so that a protocol with many steps reads from top to bottom.
 
-As callbacks, the steps of an operation are scattered over many functions. As a coroutine, it reads from top to bottom.
-A coroutine awaits only `Wait` objects. Each starts something, whose callback resumes the coroutine. So this module adds
-no scheduling of its own, and the simulator runs it unchanged.
+A coroutine awaits only `Wait` objects. Each starts some work, whose callback resumes the coroutine exactly once. This
+adds no scheduling of its own, unlike `asyncio` tasks, which cost a future for each step and are not deterministic.
 
-A coroutine is resumed exactly once for each `Wait`, and never from inside itself. If its node has stopped, it is never
-resumed: avoid `finally` around an `await`, because the garbage collector would run it.
-
-Rejected: `asyncio` tasks. They cost a future for each step, and the simulator could not run them deterministically.
+If the node stops, the coroutine is never resumed. So avoid `finally` around an `await`: the garbage collector would run
+it.
 """
 
 from __future__ import annotations
@@ -22,8 +19,7 @@ Divided = Generator[None, None, T]
 
 
 class Wait(Generic[T]):
-    """Something to await: `start(resume)` begins it, and `resume(value)` is called exactly once when it is done,
-    possibly at once."""
+    """An awaitable. `start(resume)` begins the work, which calls `resume(value)` exactly once, possibly immediately."""
 
     __slots__ = ("start",)
 
@@ -39,7 +35,7 @@ class Wait(Generic[T]):
 
 
 class _Run:
-    """One coroutine on its way. A loop, not a recursion: a thousand waits that end at once take no stack."""
+    """A running coroutine. It loops instead of recursing, so waits that end immediately use no stack."""
 
     __slots__ = ("_coroutine", "_done", "_running", "_value", "_waiting")
 
@@ -74,8 +70,8 @@ class _Run:
 
 
 def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], None]) -> None:
-    """Begin `coroutine` now; `done(result)` is called when it has ended. What it raises comes out of the callback
-    that resumed it, so it has to handle everything that may go wrong in the world."""
+    """Start `coroutine`, and call `done(result)` when it ends. An exception escapes from the callback that resumed it,
+    so the coroutine must handle all expected failures itself."""
     _Run(coroutine, done).go_on()
 
 

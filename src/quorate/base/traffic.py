@@ -11,12 +11,12 @@ from typing import Final
 
 SAMPLES_WANTED: Final = 500
 SAMPLES_SURE: Final = 3
-"""Fewer samples of a key are chance, unless every request was sampled."""
+"""A key with fewer samples is not reported as hot, unless every request was sampled."""
 PERIODS: Final = 12
 KEYS_KEPT: Final = 64
-"""Of each period."""
+"""How many of a period's hottest keys are kept."""
 KEYS_MAX: Final = 8_192
-"""In the current period."""
+"""How many keys are counted in the current period."""
 GROWN_MAX: Final = 512
 LARGE_PUT_BYTES: Final = 16_384
 
@@ -38,7 +38,8 @@ class Traffic:
         self.grown: dict[tuple[int, bytes, bytes], int] = {}
         """(partition, stored bucket, key) → the bytes that were written to it. The reader empties it."""
         self._distance = 1
-        self._random = 1  # A generator of its own leaves the simulator's random numbers as they are.
+        # The state of a private random generator, so that sampling does not consume the simulator's random numbers.
+        self._random = 1
         self._samples = 0
         self._requests = 0
         self._begun_ms = now_ms

@@ -1,7 +1,7 @@
-"""What a node offers to the layers above it: `KeyStore` for data, and `ClusterAdmin` for operators.
+"""What a node offers to `data/` and `api/`: `KeyStore` for data, and `ClusterAdmin` for operators.
 
-`data/` and `api/` know nothing else of a node. Requests are values; results come through a callback, exactly once, on
-the loop's thread, possibly before the call returns. No future and no task per request: that is the hot path.
+A result comes through a callback, exactly once, on the event loop's thread, possibly before the call returns. So a
+request needs no future and no task.
 """
 
 from __future__ import annotations
@@ -61,21 +61,21 @@ if TYPE_CHECKING:
 
 
 class ExpiryRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Change when the values of a key expire, and nothing else: a value that is put meanwhile stands as it was put."""
+    """Changes only the TTL of a key. A value that is put concurrently keeps its own TTL."""
 
     bucket: Bucket
     key: Key
     expiry_ms: Count = 0
-    """Unix milliseconds; 0: never."""
+    """The new expiry in Unix milliseconds, or 0 for never."""
     timeout_ms: WaitMs = 0
     strings_only: bool = False
-    """A collection keeps the lifetime that it has; it is in the result."""
+    """If True, a collection keeps its TTL, and is returned in the result."""
     conditions: Small = ALWAYS
-    """Of `node.crdt.changes`, on the present lifetime. Only in a bucket without conflicts."""
+    """Conditions on the current TTL (`node.crdt.changes`). They need a `conflicts=none` bucket."""
 
 
 def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
-    """What readers see of `record`. `name`: the key's hash. `shows`: the context is to have `Context.shown`."""
+    """What readers see of `record`. `name` is the key's hash, and `shows` adds `Context.shown` to the context."""
     if record is None:
         return GetResult(Context({}, 0, name), [])
     if not record.elements:
@@ -98,7 +98,7 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
 
 
 def context_with_totals(record: Record, name: int, shows: bool) -> Context:
-    """The context of `record`, with what it holds of partial sums (`node.crdt.sums`)."""
+    """The context of `record`, including the totals of its counter shards (`node.crdt.sums`)."""
     marks = totals_in(record.elements) if shows else register_totals_in(record.elements)
     if record.elements and not record.siblings:
         return Context(record.clock, latest_time(record.elements), name, (), marks, () if shows else None)
@@ -107,7 +107,8 @@ def context_with_totals(record: Record, name: int, shows: bool) -> Context:
 
 
 def written_context(record: Record | None, name: int) -> Context:
-    """The context after a write of elements. Clients get none for a write of a collection, so that needs no totals."""
+    """The context after a write of elements. Only a counter's needs totals, because clients get none for a
+    collection."""
     if record is None:
         return context_of(record, name)
     is_counter = bool(record.elements) and record.elements[-1].name <= COUNTER
@@ -115,13 +116,13 @@ def written_context(record: Record | None, name: int) -> Context:
 
 
 def put_context(record: Record, seen: VersionVector, own: Sibling | None, name: int) -> Context:
-    """`context_after`, with the marks that it covers."""
+    """The context after a put, including the observed resets that it covers."""
     context = context_after(record, seen, own, name)
     return replace(context, marks=context_resets_in(record.elements)) if record.elements else context
 
 
 def record_of(found: GetResult) -> Record | None:
-    """A record in which readers see what was `found`, with the same lifetime."""
+    """Build a record from the result of a get, with the same values and TTL."""
     clock, collection = found.context.clock, found.collection
     if collection is None:
         return Record(clock, found.siblings[-1:]) if found.siblings else None
@@ -137,12 +138,12 @@ def record_of(found: GetResult) -> Record | None:
 
 
 class ExpiryResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """W replicas have the new lifetime of these values, given here with the one that they had; empty: not found."""
+    """The values whose TTL W replicas have changed, with their previous TTL. It is empty if the key was not found."""
 
     siblings: list[Sibling]
     collection: Collection | None = None
     done: bool = True
-    """False: the request's conditions are not met, and nothing was changed."""
+    """False if the request's conditions were not met, so that nothing was changed."""
 
 
 KEEPS_CHANGING: Final = Failure("overloaded", Code.KEEPS_CHANGING.value, [], 10)
@@ -154,36 +155,36 @@ class KeysRequest(msgspec.Struct, frozen=True):
     """List keys that begin with `prefix`. If it contains a `{tag}`, they are all in one partition, and in order."""
 
     bucket: bytes
-    """`ALL_BUCKETS`: of all, and without a prefix. The page then has names, as `canonical_name` gives them."""
+    """With `ALL_BUCKETS` there is no prefix, and the page has RESP names instead of keys."""
     prefix: bytes = b""
     limit: int = 100
     cursor: str = ""
-    """Opaque; empty: from the beginning."""
+    """The cursor of the previous page, or empty for the first page."""
     timeout_ms: int = 0
     start: bytes = b""
-    """Of keys with a tag: only those in which this, or something after it, follows the prefix."""
+    """With a tag, list only the keys whose part after the prefix is at least this."""
     stop: bytes = b""
-    """And only those in which something before this follows the prefix; empty: there is no end."""
+    """With a tag, list only the keys whose part after the prefix is less than this. Empty means no end."""
     reverse: bool = False
-    """The last key first."""
+    """True to list the keys in descending order."""
     values: bool = False
-    """Read the keys as well."""
+    """True to read the keys' values too."""
     segment: tuple[int, int] = (0, 1)
     """(i, n): only the i-th of n disjoint parts of a listing without a tag. A part has whole partitions, or none."""
     after: bytes = b""
-    """Without a cursor: begin after this key, which has a tag. It need not exist."""
+    """If there is no cursor, begin after this key. It must have a tag, but need not exist."""
     among: tuple[bytes, ...] = ()
-    """With `ALL_BUCKETS`: only these names, or prefixes with a `*`. Replicas of other buckets may then be down."""
+    """With `ALL_BUCKETS`, list only these buckets, or prefixes with a `*`. The replicas of others may then be down."""
     deleted: bool = False
-    """Of a `conflicts=none` bucket, without `values`: also list the keys that are deleted, and not yet collected."""
+    """In a `conflicts=none` bucket and without `values`, also list deleted keys whose tombstones still exist."""
 
 
 class KeysPage(msgspec.Struct, frozen=True):
     keys: list[bytes]
     cursor: str
-    """Where the next page begins; empty: this was the last. A page may be short, or without keys, and have one."""
+    """The cursor for the next page, or empty after the last. Any page may be short or empty."""
     results: list[GetResult] = []
-    """What each of the keys holds, if that was asked for."""
+    """The value of each key, if values were requested."""
 
 
 FIXED_REGION: Final = "a node cannot change its region. Join a new node there, and remove this one"
@@ -191,7 +192,8 @@ MembershipChangeKind = Literal["join", "leave", "replace", "weight", "relocate",
 
 
 class Remedy(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What to do if members are given up, and transactions could remain half-applied. With neither, that is refused."""
+    """The operator's choice if removing lost members could leave transactions half-applied. Without one, it is
+    refused."""
 
     delete_buckets: tuple[str, ...] = ()
     """Delete all keys of these buckets in the same step."""
@@ -210,31 +212,31 @@ NO_REMEDY: Final = Remedy()
 
 
 class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A change of membership that an operator asks for. Members and candidates are named by name or id, and all
-    workers of a host at once by the name that theirs begin with (`node.membership.workers`)."""
+    """A change of membership that an operator requests. Nodes are given by name or id, and all workers of a host by
+    their common prefix (`node.membership.workers`)."""
 
     kind: MembershipChangeKind
     node: str = ""
     """The candidate that joins, or the member that leaves, is replaced, or gets another weight, host or zone."""
     region: str | None = None
-    """`join`, `leave`: instead of `node`, all candidates or members in this region. `rename`: the region that gets
-    another name; empty: the one that has none."""
+    """For `join` and `leave`, selects all nodes of this region instead of `node`. For `rename`, the region to
+    rename."""
     by: str = ""
-    """`replace`: the candidate that takes its place. `rename`: the new name."""
+    """For `replace`, the candidate that takes the member's place. For `rename`, the new name."""
     weight: int = 0
-    """`weight`: the new one."""
+    """For `weight`, the new weight."""
     host: str = ""
     zone: str = ""
-    """`relocate`: the new ones; empty: as before."""
+    """For `relocate`, the new host and zone. An empty one stays as it is."""
     stopped: bool = False
-    """`leave`, `replace`: it has stopped for good, and what only it holds is given up. Refused if it answers."""
+    """For `leave` and `replace`: the member is lost, and data that only it holds is given up. Refused if it answers."""
     even_if_running: bool = False
-    """With `stopped`: go on although the member answers."""
+    """With `stopped`, continue even if the member answers."""
     remedy: Remedy = NO_REMEDY
-    """With `stopped`."""
+    """It applies only with `stopped`."""
 
     def check(self) -> None:
-        """Raise `CallerError` unless it says whom it is about."""
+        """Raise `CallerError` if the fields contradict each other."""
         if self.remedy != NO_REMEDY and not (self.stopped and self.kind in ("leave", "replace")):
             raise CallerError("--delete-bucket and --accept-partial-transactions need --stopped")
         if self.region is None and self.kind != "rename":
@@ -246,7 +248,7 @@ class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 RotationStep = Literal["status", "begin", "finish", "finish now"]
-"""Of a change of the cluster's secret; see `node.membership.secret_rotation`."""
+"""A step in changing the cluster's secret (`node.membership.secret_rotation`)."""
 
 
 BucketEpochStep = Literal["stage", "swap", "cancel", "rollback", "prune"]
@@ -267,10 +269,11 @@ class MovedCopy(Protocol):
     """The copy that a move writes, if other regions must have it before the source is removed."""
 
     w: int
-    """How many of its replicas must acknowledge the copy. Fallbacks do not count. 0: it is a register."""
+    """How many replicas, not fallbacks, must acknowledge the copy. It is 0 for a register."""
 
     def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
-        """Have those regions store what was written. After a failure, another call continues. 0: the usual limit."""
+        """Store the copy in those regions. After a failure, another call continues. 0 selects the default time
+        limit."""
         ...
 
 
@@ -278,11 +281,11 @@ class HistoryBounds(NamedTuple):
     """What a read of a key can prove about the key's past."""
 
     grace_ms: int
-    """An earlier delete may have left no trace."""
+    """A delete that is older than this may have left no trace."""
     skew_ms: int
     """The time of a write may be wrong by this much."""
     reaches_all_regions: bool
-    """False: another region may have writes that cannot arrive here."""
+    """False if an unreachable region may have further writes."""
 
 
 class KeyStore(Protocol):
@@ -305,20 +308,21 @@ class KeyStore(Protocol):
         ...
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
-        """Call before a move writes its target. None: no other region needs the copy. Failure: one is out of reach."""
+        """Call this before a move writes its target. Returns None if no other region needs the copy, and a failure if
+        one that does is unreachable."""
         ...
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
-        """`data.typed.typed_puts` judges repeated writes by these."""
+        """The bounds by which `data.typed.typed_puts` judges a repeated write."""
         ...
 
     def transactions(self) -> Transactions:
-        """How to change several keys together."""
+        """The interface for changing several keys atomically."""
         ...
 
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
-        """What holds for a bucket; an empty name stands for the cluster's defaults. `after`: what will hold when the
-        plan under way has ended."""
+        """A bucket's properties, or the cluster's defaults for an empty name. With `after`, those after the running
+        plan."""
         ...
 
     @property
@@ -339,22 +343,21 @@ class ClusterAdmin(Protocol):
         ...
 
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """The cluster as this node sees it, with every reachable node's report about itself: a `ClusterDocument`."""
+        """Reply with a `ClusterDocument`: the cluster as this node sees it, and every reachable node's own report."""
         ...
 
     def staleness(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        """How likely a read sees a write that was acknowledged some time before, in `bucket` or (empty) in a bucket
-        with the defaults, as this node has measured it: a `StalenessDocument` (see `node.reports.staleness.figures`).
-        Replies at once, or when it is worked out."""
+        """Reply with a `StalenessDocument`: the measured chance that a read sees a write acknowledged some time before.
+        An empty `bucket` selects the default properties."""
         ...
 
     def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        """Begin one pass of anti-entropy from this node to all others, over `bucket` or (empty) over everything, or
-        join the one that is under way; replies at once with the document that `repair_status` gives."""
+        """Start or join one pass of anti-entropy from this node to all others, over `bucket` or, if it is empty, over
+        everything. Replies immediately, like `repair_status`."""
         ...
 
     def repair_status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """How far the pass that was begun last has come: at once if it has ended, else in a moment."""
+        """Reply with the progress of the latest pass."""
         ...
 
     def buckets(self) -> dict[bytes, BucketProperties]:
@@ -369,15 +372,15 @@ class ClusterAdmin(Protocol):
     def restore(
         self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
     ) -> None:
-        """Merge these records into those of their replicas; replies when W of them have each. May be repeated.
+        """Merge these records into their replicas, and reply when W have each. Repeating it is harmless.
 
-        The document counts the keys by their outcome (`node.restore.restored_keys`). Unless the buckets were empty,
-        give the `source` of the records (`node.restore.merged_backups`).
+        The document counts the keys by outcome (`node.restore.restored_keys`). Unless the buckets were empty, pass the
+        records' `source` (`node.restore.merged_backups`).
         """
         ...
 
     def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
-        """Have this node refuse writes to `bucket`, or (empty) to all buckets, for this long. 0 ends that."""
+        """Refuse writes to `bucket`, or to all buckets if it is empty, for this long. A duration of 0 ends the hold."""
         ...
 
     def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
@@ -393,7 +396,8 @@ class ClusterAdmin(Protocol):
         ...
 
     def count_keys(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
-        """The exact number of live keys. None if single replicas cannot tell it now; a listing then can."""
+        """Count the live keys exactly. Replies with None if single replicas cannot tell now, so that a listing is
+        needed."""
         ...
 
     def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None]) -> None:
@@ -402,7 +406,7 @@ class ClusterAdmin(Protocol):
         ...
 
     def bucket_epoch(self, bucket: bytes) -> int:
-        """The id of the bucket's live bucket epoch. It changes when the bucket is deleted or replaced."""
+        """The id of the bucket's live epoch. It changes when the bucket is deleted or replaced."""
         ...
 
     def delete_buckets(
@@ -457,7 +461,7 @@ class ClusterAdmin(Protocol):
         ...
 
     def abort(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Take back the plan under way, if it can be; replies as `transfers`."""
+        """Undo the running plan if that is still possible. Replies like `transfers`."""
         ...
 
     def force(
@@ -467,11 +471,11 @@ class ClusterAdmin(Protocol):
         even_if_running: bool = False,
         remedy: Remedy = NO_REMEDY,
     ) -> None:
-        """The operator's word that a majority, with all of the members `lost`, is lost for good: remove them without a
-        vote. What only they hold is given up. Replies as `transfers`.
+        """Remove the members `lost` without a vote, because a majority is lost for good. Data that only they hold is
+        given up. Replies like `transfers`.
 
-        Fails with `caller` if any of them answers a member that can be reached, unless `even_if_running`; or if
-        transactions could remain half-applied, and `remedy` does not cover them.
+        Fails with `caller` if one of them still answers, unless `even_if_running`, or if transactions could remain
+        half-applied and `remedy` does not cover them.
         """
         ...
 
@@ -486,7 +490,7 @@ class ClusterAdmin(Protocol):
         ...
 
     def members(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Who belongs to the cluster: a `MembersDocument`."""
+        """Reply with a `MembersDocument`, which lists the members and candidates."""
         ...
 
     def rotate_secret(self, step: RotationStep, reply: Callable[[Admin | Failure], None]) -> None:
@@ -518,13 +522,13 @@ class ClusterAdmin(Protocol):
         ...
 
     def ring(self) -> Ring:
-        """The ring with all that is in it (`node.membership.metadata.read_ring` gives what readers go by)."""
+        """The current ring, including any running transition."""
         ...
 
     def self_number(self) -> int: ...
 
     def reachable(self, member: int) -> bool:
-        """Does this node believe that `member` answers? Always true of itself unless it is fenced."""
+        """True if this node believes that `member` answers. For itself, True unless it is read-only or not serving."""
         ...
 
     def level(self) -> int:
@@ -532,11 +536,12 @@ class ClusterAdmin(Protocol):
         ...
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
-        """None once a majority has this node's ring, and this node has every ring that a majority had at the call."""
+        """Reply with None once a majority has this node's ring, and this node has every ring that a majority had at the
+        call."""
         ...
 
     def lacking(self) -> str:
-        """Why clients should use another node for now; empty: this one is ready (see `node.reports.readiness`)."""
+        """Why clients should use another node for now, or empty if this one is ready (`node.reports.readiness`)."""
         ...
 
 

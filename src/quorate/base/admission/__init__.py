@@ -1,4 +1,6 @@
-"""TODO.
+"""Admission control: how much work a node takes on, from clients and in the background. Read `background` first.
+
+Clients come first, and every kind of extra work has a bound.
 
 Pure modules: `background`, `budget`, `client_memory`, `concurrency`, `read_latency`, `transfer_share`.
 """

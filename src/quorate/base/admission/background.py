@@ -1,11 +1,8 @@
 """Admission control of background work (SOSP 2007, §6.5).
 
-Hints, repair and transfers compete with clients for the same loop and disk. One controller watches the latency of the
-foreground over the last minute and hands out slices of background work: while the recent p99 stays near what the last
-minute had, the rate grows; when it exceeds `TOLERANCE` times that, the rate is halved, down to a floor. When there is
-no foreground, background work starts from its usual rate at once and gets to full speed.
-
-Pure: observations and time in, slices out. Rejected: a fixed rate (too slow in a quiet night, too much at noon).
+Hints and repair compete with clients for the event loop and the disk. A controller compares the clients' recent p99
+latency with that of the last minute. While they are close, the background rate grows. When the recent one exceeds
+`TOLERANCE` times the usual, the rate is halved, down to a floor. Without clients, it grows to full speed.
 """
 
 from __future__ import annotations
@@ -14,16 +11,16 @@ from typing import Final
 
 WINDOW_MS: Final = 250.0
 WINDOWS_KEPT: Final = 240
-"""One minute."""
+"""The windows that make up one minute."""
 TOLERANCE: Final = 1.5
 RATE_MIN_PER_S: Final = 250.0
-"""Enough for four nodes to bring 10,000 hints home in 10 s, and a few percent of what a node can do. On a busy machine
-p99 is often above the usual for reasons that have nothing to do with background work, and that must not starve it."""
+"""The floor of the rate. It is a few percent of a node's capacity, so latency from other causes cannot starve
+repair."""
 RATE_MAX_PER_S: Final = 20_000.0
 RATE_FIRST_PER_S: Final = 1_000.0
 GROWTH: Final = 1.25
 FOREGROUND_MIN: Final = 10
-"""Requests in a window below which it says nothing about latency."""
+"""A window with fewer requests is ignored."""
 SAMPLES_MAX: Final = 512
 
 
@@ -40,10 +37,7 @@ class BackgroundAdmission:
         self._filled_at_ms = now_ms
 
     def on_foreground(self, latency_ms: float, now_ms: float) -> None:
-        """A client's request took this long. Cheap: the first requests of each window stand for all of it.
-
-        The windows go on without background work, so that what is usual is known before the first of it begins.
-        """
+        """Record the latency of a client's request. Only the first requests of each window are kept."""
         if now_ms >= self._window_ends_ms:
             self._roll(now_ms)
         if len(self._samples) < SAMPLES_MAX:
@@ -63,11 +57,11 @@ class BackgroundAdmission:
         return granted
 
     def delay_ms(self) -> float:
-        """When it is worth asking again."""
+        """How long to wait before calling `take` again."""
         return max(5.0, 8_000.0 / self.rate_per_s)
 
     def baseline_ms(self) -> float:
-        """What p99 usually is: the median of the last minute's windows; 0 if nothing is known."""
+        """The usual p99 latency: the median of the last minute's windows, or 0 if there are none."""
         if not self._history:
             return 0.0
         return sorted(self._history)[len(self._history) // 2]
@@ -89,5 +83,5 @@ class BackgroundAdmission:
         if disturbed:
             self.rate_per_s = max(RATE_MIN_PER_S, self.rate_per_s / 2)
         elif wanted:
-            # A rate that nobody uses proves nothing and does not grow.
+            # The rate grows only if it was used, because an unused rate says nothing about its effect.
             self.rate_per_s = min(RATE_MAX_PER_S, self.rate_per_s * GROWTH)

@@ -1,8 +1,7 @@
-"""Budgets: how much extra work a node may make for others when things go badly.
+"""A token bucket for hedges and retries.
 
-A hedge or a retry helps when one replica is slow, and kills the cluster when all are (scylladb#5715). So extra requests
-are paid from a bucket that only regular requests fill: the extra load is bounded by a fraction of the real one,
-whatever happens.
+They help when one replica is slow, but overload the cluster when all are (scylladb#5715). Only regular requests fill
+the bucket, so the extra load is always a fixed fraction of the real one.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ class TokenBudget:
         self.tokens = tokens_max
 
     def earn(self, requests: int = 1) -> None:
-        """Regular requests were made."""
+        """Earn tokens for regular requests."""
         tokens = self.tokens + self._fraction * requests
         self.tokens = tokens if tokens < self._tokens_max else self._tokens_max
 
     def take(self) -> bool:
-        """May an extra request be sent? It is paid for if so."""
+        """Take a token for one extra request. Returns False if none is left."""
         if self.tokens < 1.0:
             return False
         self.tokens -= 1.0

@@ -1,19 +1,15 @@
-"""How much memory the clients of a node take up together, on both ports, and who gives way when it is used up.
+"""Bounds the memory that all clients of a node use together, and chooses which connection to close when it runs out.
 
-What counts: commands and bodies that arrive, and replies that the client has not read yet. Each connection says how
-much that is when it changes, unless it is less than `CLIENT_UNCOUNTED_BYTES`. So small requests cost nothing here, and
-are served even when everything is used up. A large value that a get has read counts while the get waits for other
-replicas, and so does the reply that it will become.
+It counts incoming commands, unread replies, and large values that gets hold while they wait for replicas. A connection
+below `CLIENT_UNCOUNTED_BYTES` is not counted, so small requests are served even when the memory is used up.
 
-Two rules:
-- A connection begins no further command while it holds more than its share. That is the less the more is in use, so one
-  greedy client leaves room for others (after Choudhury and Hahne, "Dynamic queue length thresholds", 1998).
-- If there is no room, the connection gives way that has given nothing back for the longest time. If that is less than
-  `CLIENT_STALLED_MS`, the one that needs the room gives way instead.
+- A connection starts no further command while it holds more than its share. The share shrinks as the memory fills, so
+  one greedy client leaves room for others (Choudhury and Hahne, "Dynamic queue length thresholds", 1998).
+- If there is no room, the connection that has freed nothing for the longest time is closed. If that time is below
+  `CLIENT_STALLED_MS`, the connection that needs the room is closed instead.
 
-Rejected: closing the connection that holds the most, as Redis does (`maxmemory-clients`). In an overload that is the
-one whose upload is nearly done. Rejected: to let all wait. Half-sent commands can fill the memory, and would wait for
-each other.
+Redis closes the largest client, which under overload is the one whose upload is nearly done. Making all wait could
+deadlock, because incomplete commands can fill the memory.
 """
 
 from __future__ import annotations
@@ -28,12 +24,12 @@ class Holder(Protocol):
     """A client's connection."""
 
     def give_way(self) -> None:
-        """Let go of everything immediately: the memory is needed."""
+        """Free all memory of this connection immediately."""
         ...
 
 
 class ClientMemory:
-    """Of one node. `bytes_max` is for all connections, `connection_bytes_max` for each."""
+    """The clients' memory on one node. `bytes_max` limits all connections together, and `connection_bytes_max` each."""
 
     __slots__ = (
         "_clock",
@@ -54,17 +50,18 @@ class ClientMemory:
         self._clock = clock
         self._connection_bytes_max = connection_bytes_max
         self._holders: dict[Holder, tuple[int, float]] = {}
-        """How much a connection holds, and since when it has given nothing back; the longest time is first."""
+        """Each connection's bytes, and the time since which it has freed none. The longest time comes first."""
         self.bytes_max = bytes_max
         self.held_bytes = 0
-        """Of all connections."""
+        """The bytes that all connections hold."""
         self.reading_bytes = 0
-        """Of gets that wait for other replicas."""
+        """The bytes that running gets hold."""
         self.share_bytes = min(connection_bytes_max, bytes_max)
         """A connection that holds as much as this begins no further command."""
 
     def hold(self, holder: Holder, size: int) -> bool:
-        """`holder` holds `size` bytes now. False: there is no room for them, and it has to let go of everything."""
+        """Record that `holder` now holds `size` bytes. If this returns False there is no room, and it must free
+        everything."""
         before, since_ms = self._holders.get(holder, (0, 0.0))
         if size <= CLIENT_UNCOUNTED_BYTES:
             size = 0
@@ -81,7 +78,7 @@ class ClientMemory:
         return fits
 
     def begin_read(self, size: int) -> bool:
-        """A get has read `size` bytes, and waits for other replicas. False: there is no room for them."""
+        """Count `size` bytes that a get holds while it waits for replicas. Returns False if there is no room."""
         fits = self._make_room(size, None)
         if fits:
             self.reading_bytes += size
@@ -91,7 +88,7 @@ class ClientMemory:
         self.reading_bytes -= size
 
     def _make_room(self, size: int, asking: Holder | None) -> bool:
-        """Is there room for `size` more bytes, now or after others have given way?"""
+        """True if there is room for `size` more bytes, if necessary after closing stalled connections."""
         excess = self.held_bytes + self.reading_bytes + size - self.bytes_max
         if excess <= 0:
             return True

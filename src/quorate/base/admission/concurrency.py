@@ -1,11 +1,8 @@
-"""How many requests a node takes on at once, so that an overloaded one serves some clients well and not all too late.
+"""Limits the requests in flight, so that an overloaded node serves some clients well instead of all too late.
 
-The bound follows what the node can do: while requests come back quickly the limit grows, and when most of them take
-longer than `TARGET_MS` it shrinks. What is above it is shed at once, before any work, with a time to come back at.
-Without this a node at three times its capacity spends itself on requests whose clients have given up.
-
-Rejected: a fixed bound. The right one differs by a factor of a hundred between machines and between values of 10
-bytes and of a megabyte.
+The limit grows while requests are fast, and shrinks when most take longer than `TARGET_MS`. Requests above it are
+refused before any work is done. A fixed limit would not do: the right one differs a hundredfold between machines and
+value sizes.
 """
 
 from __future__ import annotations
@@ -33,7 +30,7 @@ class ConcurrencyLimit:
         self._ends_ms = now_ms + WINDOW_MS
 
     def on_done(self, latency_ms: float, now_ms: float, in_flight: int) -> None:
-        """A request was answered after `latency_ms`, well or not, one of `in_flight` at that time."""
+        """Record a request that ended after `latency_ms`, while `in_flight` were running."""
         self._total += 1
         self._peak = max(self._peak, in_flight)
         if latency_ms > TARGET_MS:
@@ -45,8 +42,8 @@ class ConcurrencyLimit:
         if self._above * 2 <= self._total:
             self.limit = min(self.limit_max, int(self.limit * GROWTH) + 1)
         elif self._peak > LIMIT_MIN:
-            # From what was really in flight, not from a bound that was never reached. And a few requests that are
-            # slow are not slow because there are so many.
+            # Shrink from the real peak, which may be far below the limit. Below the minimum, concurrency is not the
+            # cause.
             self.limit = max(LIMIT_MIN, int(min(self.limit, self._peak) * SHRINK))
         self._above = self._total = self._peak = 0
         self._ends_ms = now_ms + WINDOW_MS

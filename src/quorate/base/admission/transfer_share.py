@@ -1,11 +1,8 @@
-"""How much of a node's time transfers may take: filling a replica, and restoring a backup.
+"""Limits the share of a node's time that bootstrap and restore take.
 
-While the node serves clients, each step of a transfer is followed by a rest, in proportion to the time that it took.
-Without clients there are no rests. Steps are short, so a request waits for at most one of them at a time.
-
-Rejected: the controller of other background work (`background`). A transfer raises the usual p99 by more than it
-tolerates, so it stayed near its floor. Also a limit in bytes: the cost depends more on the number of records.
-`net.fair_share` is the opposite: it guarantees the collection of tombstones a minimum, and never rests.
+While the node serves clients, each step of a transfer is followed by a proportional rest. Steps are short, so a request
+waits for at most one. The controller in `background` would not do: any transfer raises p99 enough to hold it at its
+floor.
 """
 
 from __future__ import annotations
@@ -19,17 +16,17 @@ BYTES_PER_MS: Final = 512 * KIB
 STEP_COUNTED_MAX_MS: Final = 10.0
 """A step that seems longer was interrupted, or has moved one very large record."""
 REST_MIN_MS: Final = 1.0
-"""Timers are no finer. Shorter rests add up."""
+"""Timers are no finer than this, so shorter rests are added up."""
 DISK_REST_MS: Final = 20.0
 
 
 class TransferShare:
-    """The account of one node."""
+    """Tracks how much rest one node owes its clients."""
 
     def __init__(self) -> None:
         self.has_clients = False
         self.disk_is_behind = False
-        """The engine would soon refuse clients' writes."""
+        """True if the engine would soon refuse clients' writes."""
         self._due_ms = float("-inf")
 
     def on_step(self, began_ms: float, ended_ms: float, size_bytes: int, percent: int) -> None:

@@ -1,4 +1,4 @@
-"""Runs the steps of all transfers of a node one after the other, at most one in each turn of the event loop."""
+"""Runs the steps of all of a node's transfers in turn, at most one in each iteration of the event loop."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Transfers:
         self._size_bytes = 0
 
     def step(self) -> Wait[None]:
-        """Wait for a turn. All that the coroutine does until it waits again counts as the step."""
+        """Wait for the next slot. All that the coroutine does until its next wait counts as the step."""
         return Wait(self._enqueue)
 
     def count_bytes(self, size_bytes: int) -> None:

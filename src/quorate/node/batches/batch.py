@@ -1,15 +1,13 @@
-"""A batch: the gets, or the puts, of one turn of the loop that go to the same replicas.
+"""A batch: the gets, or the puts, of one iteration of the event loop that go to the same replicas.
 
-A batch stands for operations that have not been created. It handles only the usual course, in which the replicas
-confirm all requests in time. Anything else *separates* a request: it becomes the `GetOperation` or `PutOperation` that
-it would have been by now, and goes on alone. So hedges, fallbacks, hints, repair and errors stay in those classes.
+A batch handles only the usual case, in which the replicas confirm all requests in time. Anything else *separates* a
+request, which becomes the `GetOperation` or `PutOperation` that it would have been by now. So hedges, fallbacks, hints
+and repair stay in those classes. Simply asking again would not work: later puts of a busy key would overtake each
+repeated one.
 
-The request at place i has the number `id + 1 + i` in the request table, and the same first reminder as the batch. A
-replica answers under that number whatever it does not simply confirm (`batch_replica`). The batch precedes its requests
-in the table. So when it separates them on a reminder or a disconnection, the table then calls each new operation.
-
-Rejected: asking again for what a replica did not confirm. Later puts of a busy key would overtake each such put, and
-could not be confirmed either.
+Request i has the id `id + 1 + i` in the request table, and a replica uses that id for any answer but a plain
+confirmation. The batch precedes its requests in the table. So if it separates them on a timer or a disconnection, the
+table then notifies the new operations too.
 """
 
 from __future__ import annotations
@@ -93,11 +91,11 @@ class Batch:
                     operation.on_disconnected(member)
 
     def numbers(self) -> list[int]:
-        """Of the requests."""
+        """The ids of the batch's requests."""
         return list(range(self.id + 1, self.id + 1 + len(self.requests)))
 
     def on_reply(self, member: int, message: Any) -> None:
-        """A reply to the whole batch, or the first one to a single request. Raises `PeerError`."""
+        """Handle a reply to the whole batch, or the first reply to one of its requests. Raises `PeerError`."""
         number: int = message.id
         dispatch = self.node.peers.dispatch
         if number != self.id:
@@ -145,7 +143,7 @@ class Batch:
             self._answer(requests)
 
     def _answer(self, requests: list[Batched]) -> None:
-        """Answer each of `requests`. An error of one reply is raised at the end."""
+        """Reply to each of `requests`. If a callback raises, the others still get their replies."""
         self.answered = True
         node = self.node
         load, clock = node.load, node.ports.clock
@@ -177,7 +175,7 @@ class Batch:
                 self.release(request)
 
     def release(self, request: Batched) -> None:
-        """The batch holds the record of `request` no longer."""
+        """Called when the batch no longer holds the record of `request`."""
 
     def _separate(self, place: int) -> None:
         request = self.requests[place]

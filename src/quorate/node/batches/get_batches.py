@@ -1,6 +1,7 @@
-"""Gets in batches (`batch`): this node reads its own records, and one other replica confirms their digests.
+"""Batches of gets: this node reads its own records, and one other replica confirms their digests.
 
-All gets of a turn ask the same replica where they can, which takes the fewest frames. The turns go round the replicas.
+The gets of one iteration ask the same replica where they can, which takes the fewest frames. Iterations rotate among
+the replicas.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class GetBatch(Batch):
         super().__init__(node, True, (member,), _R)
         self.reads: list[tuple[bytes, int]] = []
         self.timeout_ms = 0
-        """The longest of its gets."""
+        """The longest time limit among the batch's gets."""
 
     def start(self) -> None:
         node = self.node
@@ -69,7 +70,7 @@ class GetBatch(Batch):
 
 
 class GetBatches:
-    """Collects the gets of a turn."""
+    """Collects the gets of one iteration of the event loop."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -77,12 +78,12 @@ class GetBatches:
         self._by_replicas: dict[tuple[int, ...], GetBatch] = {}
         self._turn = 0
         self._count = self._count_before = 0
-        """Gets in this turn, and in the last one that had any. A get that is probably alone leaves immediately."""
+        """The gets in this iteration, and in the last one that had any. A get that is probably alone is not batched."""
         self._requests_min = node.ports.options.batch_requests_min
         self._timeout_min_ms = int(node.ports.options.retry_ms)
 
     def take(self, job: Get) -> bool:
-        """Start a get that this node coordinates as a replica. False: it needs its own operation."""
+        """Add a get to a batch. Returns False if it needs its own operation."""
         node, placement, key, timeout_ms = self._node, job.placement, job.key, job.timeout_ms
         if job.r != _R:
             return False
@@ -125,7 +126,7 @@ class GetBatches:
         return len(batch.requests) < BATCH_REQUESTS_MAX and batch.version == self._node.view.version
 
     def _batch_for(self, others: tuple[int, ...]) -> GetBatch | None:
-        """The batch for the one of `others` whose turn it is; None if none of them can be used."""
+        """The batch for the replica among `others` that this iteration asks, or None if none is usable."""
         peers = self._node.peers
         self._turn = self._turn or peers.requests.next_turn()
         members = peers.nearest_first(tuple(sorted(others)), self._turn)

@@ -22,7 +22,7 @@ from quorate.base.ranges import (
 from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
 
 BATCH_REQUESTS_MAX: Final = 64
-"""In one `ReadBatch` or `WriteBatch`."""
+"""The most requests in one `ReadBatch` or `WriteBatch`."""
 BATCHED_RECORD_BYTES_MAX: Final = 8 * KIB
 """A request with a larger record goes alone."""
 _BatchId = Annotated[int, Meta(ge=0, le=COUNT_MAX - BATCH_REQUESTS_MAX)]
@@ -32,7 +32,7 @@ _body_of: Final = itemgetter(2)
 
 
 class ReadBatch(PeerRequest, frozen=True, tag=190):
-    """Confirm these digests. Stands for one `Read` each, with the ids that follow `id`."""
+    """Asks a replica to confirm these digests. It stands for one `Read` each, with the ids that follow `id`."""
 
     id: _BatchId
     reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]
@@ -50,7 +50,7 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
         list[tuple[WaitMs, StorageKey, Body, Small, Annotated[int, Meta(ge=NO_PREVIOUS)]]],
         Meta(max_length=BATCH_REQUESTS_MAX),
     ]
-    """(remaining_ms, key, body, flags, previous_digest)"""
+    """Each write is (remaining_ms, key, body, flags, previous_digest)."""
 
     def weigh(self) -> int:
         return LIGHT_BYTES * (1 + len(self.writes)) + sum(map(len, map(_body_of, self.writes)))
@@ -58,16 +58,16 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
 
 class _BatchReply(PeerReply, frozen=True):
     apart: Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
-    """The places of the requests that are answered singly. `status` is that of all others."""
+    """The positions of the requests that get their own replies. `status` applies to all others."""
 
 
 class ReadBatchReply(_BatchReply, frozen=True, tag=192):
-    """OK: the replica's records have the same digests."""
+    """With `Status.OK`, the replica's records have the same digests."""
 
     is_light = True
 
 
 class WriteBatchReply(_BatchReply, frozen=True, tag=193):
-    """OK: the records are stored."""
+    """With `Status.OK`, the replica has stored the records."""
 
     is_light = True

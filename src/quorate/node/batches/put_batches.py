@@ -21,7 +21,7 @@ from quorate.node.plain.replacing import ReplacingPut
 
 
 class BatchedPut(Batched):
-    """A put whose new record is made, and that may join a batch. The fields are those of `PutOperation`."""
+    """A put in a batch, with its new record. It has all that is needed to create its `PutOperation`."""
 
     def __init__(
         self, put: Put, plan: PutPlan, body: bytes, flags: int, previous_digest: int, result: PutResult
@@ -57,10 +57,10 @@ class PutBatch(Batch):
         super().__init__(node, False, members, w)
         self.writes: list[tuple[int, bytes, bytes, int, int]] = []
         self.patience_ms = node.ports.options.retry_ms + node.peers.patience_ms(members)
-        """Until the first reminder, which no deadline precedes."""
+        """The time until the batch's first timer, which is no later than any of its puts' deadlines."""
 
     def start(self, written: bool) -> None:
-        """The commit here has ended."""
+        """Send the batch, now that its local commit has ended."""
         table = self.node.peers.requests
         self.id = table.open_batch(self, len(self.requests), self.patience_ms)
         if written:

@@ -1,28 +1,18 @@
-"""Listing the keys of a bucket: a merged, paged walk over the partitions.
+"""Lists one page of a bucket's keys at the coordinator.
 
-A page goes partition by partition in ring order, some at a time. For each of them R replicas list the live keys that
-they hold, and the lists are merged. Replicas that agree on a key (equal digests) decide; a key on which they differ is
-read with a quorum. So a page is as true as a get of each of its keys, and costs little more than R scans. If buckets
-have different numbers of replicas, a listing of all buckets asks R replicas for each of these numbers.
+The walk visits the partitions in ring order, several at a time, and keys are sorted within each. R replicas list the
+keys of a partition, and the lists are merged. If their digests for a key differ, a get decides. So a page is as true as
+a get of each key, and costs little more than R scans. A globally sorted listing would have to visit every partition for
+each page.
 
-Tombstones and expired values are looked at as well, and there may be any number of them. So a page is
-bounded by time: after `LIST_PAGE_MS` it ends where it is, maybe short or empty, with a cursor. The same goes for a page
-that cannot go on, once it has come any further than the one before it.
+Any number of tombstones may lie in the way, so a page also ends after `LIST_PAGE_MS`, and may then be empty. The cursor
+is a position in the walk, and is valid on any node.
 
-Keys are in order within a partition, partitions in ring order; the cursor is a place in that walk, so a listing may
-be continued through any node and after any restart. Each page ends further on than it began, so a listing ends.
+If the prefix contains a `{tag}`, all keys are in one partition. That is how ranges are read: in order, in either
+direction, with values. Values come from this node's own records where the replicas agree.
 
-If the prefix contains a `{tag}`, all keys are in one partition, and the walk visits no other. This is how ranges are
-read: in order, in either direction, with values. Where replicas agree on a key, its value is read from this node's own
-record, if it is one of them.
-
-In a `conflicts=none` bucket, a record is decided if a majority lists it with the same digest. Replicas give no digest
-for a record that is not their vote, and they list deleted keys too: an undecided delete may hide a decided value. Every
-other key is read with a get, which settles it.
-
-Rejected:
-- one globally sorted listing: each page would have to visit all partitions;
-- values in the replicas' lists: nodes that are replicas do not need them, and clients send ranges to one of these.
+In a `conflicts=none` bucket, a record is decided if a majority lists it with the same digest. Replicas also list
+deleted keys there, because an undecided delete may hide a decided value.
 """
 
 from __future__ import annotations
@@ -77,11 +67,11 @@ from quorate.storage.record_cache import Stored
 
 KeysReply = Callable[[KeysPage | Failure], None]
 Place = tuple[int, bytes]
-"""(partition, where in it to go on: at a key, or at the smallest byte string after one)"""
+"""A position in the walk: a partition, and the first key or byte string to list in it."""
 Candidate = tuple[int, bytes, int]
-"""(partition, key, the digest of the live record that all asked replicas hold, or else `UNKNOWN_DIGEST`)"""
+"""A partition, a key, and the digest on which the replicas agree, or else `UNKNOWN_DIGEST`."""
 Found = dict[bytes, GetResult | None]
-"""Keys that are live, with what they hold if that was asked for."""
+"""The live keys, with their values if those were requested."""
 
 
 def encode_cursor(partition: int, begin: bytes) -> str:
@@ -89,7 +79,7 @@ def encode_cursor(partition: int, begin: bytes) -> str:
 
 
 def decode_cursor(cursor: str, partitions: int) -> tuple[int, bytes]:
-    """(partition, where in it to go on); raises `CallerError`."""
+    """Return the position that a cursor stands for. Raises `CallerError`."""
     if not cursor:
         return 0, b""
     problem = CallerError("the cursor is malformed; pass the one that the previous page returned, unchanged")
@@ -105,7 +95,7 @@ def decode_cursor(cursor: str, partitions: int) -> tuple[int, bytes]:
 
 
 class Listing:
-    """One page in the making."""
+    """Collects one page."""
 
     def __init__(self, node: NodeContext, scanner: Scanner, request: KeysRequest, reply: KeysReply) -> None:
         self._node = node
@@ -119,11 +109,12 @@ class Listing:
         self._found: list[bytes] = []
         self._results: list[GetResult] = []
         self._read_bytes = 0
-        """In these results."""
+        """The size of the values that the page holds."""
         self._counted_bytes = 0
-        """How much of that counts in the node's memory for clients."""
+        """How much of that size is already counted in the clients' memory."""
         self._scanned: dict[bytes, Stored] = {}
-        """Storage key → the register that this node has listed. A proposal may replace it before the others answer."""
+        """The registers that this node has listed, by storage key. A proposal may replace one before the others
+        answer."""
         self._scanned_bytes = 0
         self._begin, self._end = request.prefix + request.start, request.prefix + request.stop if request.stop else b""
         self._last_partition = node.view.ring.partitions - 1
@@ -132,7 +123,7 @@ class Listing:
         self._began = (0, b"")
         self._asked: dict[int, list[int]] = {}
         self._silent: dict[int, bool] = {}
-        """Members that did not answer, or could not: they are not asked again for this page."""
+        """The members that have failed to answer. They are not asked again for this page."""
 
     def start(self) -> None:
         try:
@@ -143,7 +134,7 @@ class Listing:
             self._reply(Failure("caller", str(error)))
             return
         if len(self._request.prefix) > KEY_BYTES_MAX:
-            self._reply(KeysPage([], ""))  # No key begins with that, and no peer takes the question.
+            self._reply(KeysPage([], ""))  # No key can have this prefix, and peers would refuse it.
             return
         if self._partition > self._last_partition:
             self._reply(KeysPage([], ""))  # An empty segment.
@@ -195,7 +186,7 @@ class Listing:
             chosen, missing = self._choose(partition)
             if missing:
                 if self._asked:
-                    break  # Those before it can be listed, so the page may end there.
+                    break  # The partitions before this one can be listed, so the page may end here.
                 self._stop(node.peers.failure("unavailable", f"partition {partition} cannot be listed", missing))
                 return
             self._asked[partition] = chosen
@@ -205,7 +196,7 @@ class Listing:
         self._ask(positions)
 
     def _choose(self, partition: int) -> tuple[list[int], list[int]]:
-        """(R replicas for each kind of bucket, those that lack if there are fewer)."""
+        """Return R replicas for each kind of bucket, and the unreachable ones if there are too few."""
         node = self._node
         asked: dict[int, bool] = {}
         for bucket in node.view.listed(self._request.bucket, self._request.among):
@@ -222,7 +213,7 @@ class Listing:
         return list(asked), []
 
     def _position(self, partition: int) -> ScanPosition:
-        """What is left of a partition."""
+        """The part of a partition that has not been listed yet."""
         begin, end = self._begin, self._end
         if partition == self._partition and self._next_key:
             if self._request.reverse:
@@ -232,14 +223,14 @@ class Listing:
         return ScanPosition(partition, begin, end)
 
     def _after(self, partition: int, key: bytes) -> Place:
-        """Where to go on after a key."""
+        """The position that follows `key`."""
         if not self._request.reverse:
             return partition, key + b"\x00"
         return (partition, key) if key > self._begin else (partition + 1, b"")
 
     def _ask(self, positions: dict[int, list[ScanPosition]]) -> None:
         node = self._node
-        # Half of the time at most for those who may turn out to be silent.
+        # Leave half of the time for asking others, in case these members do not answer.
         remaining_ms = int(min(self._deadline_ms - node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
         if remaining_ms <= 0:
             self._stop(node.peers.failure("unavailable", "the keys could not be listed in time", list(self._silent)))
@@ -291,7 +282,7 @@ class Listing:
             self._scanned = {}
 
     def _merge(self, answers: Answers) -> None:
-        """Merge what the replicas listed, partition by partition, as far as R of them got."""
+        """Merge the replicas' lists for each partition, up to the key that all R have reached."""
         asked_members = {member: True for asked in self._asked.values() for member in asked}
         first = next(iter(self._asked))
         silent = [
@@ -302,7 +293,7 @@ class Listing:
             or (member in self._asked[first] and all(found.partition != first for found in answers[member].partitions))
         ]
         if silent:
-            # Each time there are fewer to ask, so this comes to an end.
+            # Each attempt has fewer members to ask, so the attempts end.
             self._silent.update(dict.fromkeys(silent, True))
             self._next_window()
             return
@@ -371,7 +362,7 @@ class Listing:
         self._read(doubtful, found, lambda: self._take(candidates, found, reached))
 
     def _read_here(self, partition: int, key: bytes, digest: int) -> GetResult | None:
-        """What this node's record holds (a register only with the agreed `digest`); None: ask the others."""
+        """Read a key from this node's own record. Returns None if a get is needed."""
         node, name = self._node, self._request.bucket
         if node.ports.number not in self._asked[partition]:
             return None
@@ -446,7 +437,8 @@ class Listing:
             node.ports.scheduler.call_soon(self._next_window)
 
     def _count_bytes(self) -> bool:
-        """Others are asked while this node holds what it has read. Is there room for that?"""
+        """Count the page's values in the clients' memory before waiting for peers. Returns False if there is no
+        room."""
         more = self._read_bytes - self._counted_bytes
         if more and not self._node.load.memory.begin_read(more):
             return False
@@ -462,7 +454,7 @@ class Listing:
         return KeysPage(keys, cursor, self._results)
 
     def _stop(self, failure: Failure) -> None:
-        """The page cannot go on: it ends where it is, if that is further on than where it began."""
+        """End the page at its current position, or with `failure` if it has not advanced."""
         self._answer(failure if (self._partition, self._next_key) == self._began else self._page())
 
     def _answer(self, result: KeysPage | Failure) -> None:

@@ -36,12 +36,12 @@ class ScanPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 UNKNOWN_DIGEST: Final = 0
-"""Of a record in a listing that could not be read: it agrees with no other."""
+"""The digest of a record that a replica cannot vouch for. It agrees with no other digest."""
 
 
 class ScannedKey(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A key that this replica holds a record of; `live` is false if it holds only tombstones and expired values. Those
-    are left out of a list, except as its end (see `dynamo.quorum.replica`)."""
+    """A key in a replica's list. `live` is False for tombstones and expired values, which are listed only to mark how
+    far the scan came, or in a `conflicts=none` bucket."""
 
     key: ListedKey
     digest: Hash
@@ -75,9 +75,9 @@ class Scan(PeerRequest, frozen=True, tag=8):
     positions: Annotated[list[ScanPosition], Meta(max_length=SCAN_PARTITIONS_MAX)]
     limit: Annotated[int, Meta(ge=1, le=SCAN_KEYS_MAX)]
     now_ms: Count = 0
-    """The wall clock (Unix milliseconds) by which values have expired, which is the coordinator's; 0: the replica's."""
+    """The coordinator's Unix time, by which values count as expired. 0 selects the replica's own."""
     reverse: bool = False
-    """The last key first."""
+    """True to list the keys in descending order."""
 
     replies = (ScanReply,)
 

@@ -23,7 +23,7 @@ from quorate.storage.envelope import unpack
 
 
 class _ScanBudget:
-    """What is left of the keys, records and bytes that one answer to a listing may take."""
+    """The keys, records and bytes that one answer may still use."""
 
     __slots__ = ("keys", "records", "size_bytes")
 
@@ -90,7 +90,7 @@ class Scanner:
             budget.records -= 1
             budget.size_bytes -= len(stored)
             if not is_storage_key(stored_key, self._partitions):
-                continue  # An earlier release has stored it, and no peer takes it for a key.
+                continue  # An earlier release stored this malformed key, and peers would refuse it.
             found = self._look_at(bucket, stored_key, stored, now_ms)
             is_register = self._view.has_registers and self._view.bucket_of(stored_key).serialised
             if mixed and not self._view.bucket_epochs.is_live(split_storage_key(stored_key)[1]):
@@ -109,7 +109,7 @@ class Scanner:
         return key not in self._storage.registers.syncing and not self._storage.registers.doubts(key)
 
     def _look_at(self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int) -> ScannedKey:
-        """Does a get find a value under this key? Of a damaged record nobody can say: the others are asked."""
+        """Report whether a get would find a value. A damaged record gets `UNKNOWN_DIGEST`, so that a get decides."""
         _, bucket, key = split_storage_key(stored_key)
         if listed == ALL_BUCKETS:
             key = stored_key[2:]
@@ -121,13 +121,14 @@ class Scanner:
             if attempts_in_doubt(record):
                 return ScannedKey(key, UNKNOWN_DIGEST, True)
             if self._view.bucket(bucket).last_write_wins:
-                record = resolve_last_write_wins(record)  # It may be older than the bucket's property.
+                # The record may date from before the bucket became last-write-wins.
+                record = resolve_last_write_wins(record)
             return ScannedKey(key, digest, lives(record, now_ms))
         except DamagedRecord:
             self._storage.records.on_damaged(stored_key)
             return ScannedKey(key, UNKNOWN_DIGEST, True)
         except msgspec.DecodeError:
-            # Whole by its checksum, so it was stored like this; the sweep reports it.
+            # The checksum is right, so the record was stored undecodable. The sweep reports it.
             return ScannedKey(key, UNKNOWN_DIGEST, False)
 
     def abstains(self, partition: int, bucket: bytes) -> bool:

@@ -20,7 +20,7 @@ class FarWrite(PeerRequest, frozen=True, tag=61):
     key: StorageKey
     body: Body
     flags: Small
-    """As in `Write`."""
+    """The same flags as in a `Write`."""
 
     replies = (WriteReply,)
     is_light = True
@@ -28,7 +28,7 @@ class FarWrite(PeerRequest, frozen=True, tag=61):
 
 
 class BacklogAsk(PeerMessage, frozen=True, tag=235):
-    """Could you be holding back an old attempt? If so, the `DeduplicationReply` is `NOT_READY`."""
+    """Asks whether a member may still be holding back an old attempt of a write. If so, it replies `NOT_READY`."""
 
     id: Count
 

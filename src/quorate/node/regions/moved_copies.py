@@ -1,13 +1,10 @@
-"""Stores the copy of a move (`data.moves`) in other regions, before the move removes its source.
+"""Stores the target of a move (`data.moves`) in the other regions, before the move removes its source.
 
-Regions receive two writes in any order, and hints, anti-entropy and later writes all carry a removal. So the removal
-must not exist until the copy survives the loss of any regions that both buckets survive. That holds once all regions
-of the source's bucket have the copy. If one of them does not store the target's bucket, it takes all that do.
+Other regions can receive two writes in either order. If the removal arrived alone and this region were then lost, the
+value would be gone. So every region of the source's bucket must have the copy first. If one of them does not store the
+target's bucket, every region that does must have it.
 
-The node that runs the move reads the copy from a majority of its replicas, and sends it as `cross_region` does.
-
-Rejected: holding back the removal from a region that is cut off, or carrying the value in the tombstone. Every kind of
-repair would have to know about pairs of keys.
+The node that runs the move reads the copy from a majority of its replicas, and sends it as `replication` does.
 """
 
 from __future__ import annotations
@@ -34,8 +31,8 @@ from quorate.node.membership.regions import shown_region
 _KNOWING: Final = (Status.OK, Status.ABSENT)
 
 _Name = tuple[bytes, bytes]
-_Homes = dict[str, tuple[int, ...]]
-"""Region → the members there that store a key."""
+_ByRegion = dict[str, tuple[int, ...]]
+"""The replicas of one key, by region."""
 
 
 def begin_move(node: NodeContext, source: _Name, target: _Name) -> MovedCopy | Failure | None:
@@ -54,7 +51,7 @@ def _stored(node: NodeContext, name: _Name) -> bytes:
 
 
 class MovedCopy:
-    """Of one move. The keys are storage keys."""
+    """The target of one move. Its keys are storage keys."""
 
     def __init__(self, node: NodeContext, source: bytes, target: bytes) -> None:
         self._node = node
@@ -68,7 +65,7 @@ class MovedCopy:
         self._bodies: list[bytes] = []
         self._ends_ms = 0.0
 
-    def awaited(self) -> _Homes:
+    def awaited(self) -> _ByRegion:
         """The regions that need the copy and may lack it."""
         of_source, of_target = self._write_replicas(self._source), self._write_replicas(self._target)
         needed = of_source if all(region in of_target for region in of_source) else of_target
@@ -109,11 +106,12 @@ class MovedCopy:
                 return Failure("unavailable", f"the new key is not yet stored in {regions}")
 
     async def _read(self) -> list[bytes]:
-        """The distinct records of a majority of the replicas, one of which includes the copy. Empty: it has failed."""
+        """Read the distinct records of a majority of the replicas, one of which includes the copy. Empty if that
+        fails."""
         node, placement = self._node, self._placement()
         view, own, left_ms = node.view, node.ports.number, self._left_ms()
         if not are_majorities([self._written_to], [one for one in view.names if one not in self._stopped()]):
-            return []  # The copy may have been given up with them.
+            return []  # The replicas that had the copy may be among those that were removed by force.
         here: Answers = {own: self._read_here()} if own in placement.write_replicas else {}
         read = partial(Read, remaining_ms=left_ms, ring_version=view.version, key=self._target, full=True)
 
@@ -150,7 +148,7 @@ class MovedCopy:
         self._holders.append(region)
 
     async def _store_here(self, body: bytes) -> bool:
-        """This node is the only replica in its region."""
+        """Store the copy locally, because this node is the only replica in its region."""
         node, key = self._node, self._target
 
         def merge(resume: Callable[[bool], None]) -> None:
@@ -161,10 +159,10 @@ class MovedCopy:
 
         return await node.storage.pages.fetched(0, key, body) and await Wait(merge)
 
-    def _write_replicas(self, key: bytes) -> _Homes:
-        """Without the regions that the operator has given up."""
+    def _write_replicas(self, key: bytes) -> _ByRegion:
+        """The key's replicas in each region that has not been removed by force."""
         view, stopped = self._node.view, self._stopped()
-        write_replicas: _Homes = {}
+        write_replicas: _ByRegion = {}
         for member in view.placement_of(key).all_replicas:
             region = view.region_of.get(member, view.region or "")
             write_replicas[region] = (*write_replicas.get(region, ()), member)

@@ -1,16 +1,11 @@
-"""Writes on their way to other regions, and those that arrive from there.
+"""Sends writes to other regions, and receives theirs.
 
-A write is acknowledged when its own region has it. Then its coordinator sends the record once to each other region, to
-the first replica there that can be used. That one passes it on to the others of its region and answers when enough of
-them have it. If it refuses, maybe as its disk is full, or goes away, the next one is asked. What is not acknowledged
-becomes a hint for one of them, as for one in the own region, and is handed over in the same way
-(`dynamo.hints.handoff`).
+After its own region has a write, the coordinator sends the record to the first usable replica in each other region.
+That replica passes it on locally, and acknowledges when enough have it. So the record crosses each long link once, and
+no node is a fixed gateway.
 
-So a region that is cut off costs the others a hint for each key that is written, and no waiting. If the coordinator
-dies in between, anti-entropy finds what is missing.
-
-Rejected: to send to each replica over the long line (three times the traffic); one fixed node in each region that takes
-everything (a bottleneck, and the end of it needs an election).
+If that replica refuses or disconnects, the next one is asked. An unacknowledged write becomes a hint
+(`dynamo.hints.handoff`). If the coordinator dies in between, anti-entropy finds what is missing.
 """
 
 from __future__ import annotations
@@ -38,58 +33,58 @@ from quorate.node.regions.messages import FarWrite
 from quorate.node.storage import NodeStorage
 
 FAR_TIMEOUT_MS: Final = 10_000
-"""For the answer of another region."""
+"""How long a sender waits for another region."""
 NEAR_TIMEOUT_MS: Final = 2_000
-"""For those of the replicas to which a record is passed on."""
+"""How long a receiver waits for the replicas in its own region."""
 FAR_HINTS_DIVISOR: Final = 2
-"""Above half of the limit for hints, none are kept for other regions."""
+"""Hints for other regions may use only half of the space for hints."""
 DELAY_WEIGHT: Final = 0.05
 
 Done = Callable[[bool], None]
-"""done(the region has it)"""
+"""Called with True if the region has stored the record."""
 
 
 class _Copy:
     """One record on its way to one region."""
 
-    __slots__ = ("_far", "_others", "body", "done", "flags", "home", "id", "key", "sent_ms", "write_replicas")
+    __slots__ = ("_far", "_others", "body", "done", "flags", "id", "key", "replica", "sent_ms", "write_replicas")
 
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply,)
 
     def __init__(
         self,
         far: CrossRegionReplication,
-        home: int,
+        replica: int,
         write_replicas: tuple[int, ...],
         key: bytes,
         body: bytes,
         flags: int,
         done: Done | None,
     ) -> None:
-        """`home`: the first of the region's `write_replicas` that is asked."""
+        """`replica` is the first of the region's `write_replicas` to ask."""
         self._far = far
-        self.home, self.write_replicas = home, write_replicas
-        self._others = [other for other in write_replicas if other != home]
+        self.replica, self.write_replicas = replica, write_replicas
+        self._others = [other for other in write_replicas if other != replica]
         self.key, self.body, self.flags = key, body, flags
         self.done = done
         self.sent_ms = far.ports.clock.monotonic_ms()
         self.id = far.peers.requests.open(self, FAR_TIMEOUT_MS)
 
-    def next_home(self) -> int:
-        """Go on to the next one that can be used; 0: there is none."""
+    def next_replica(self) -> int:
+        """Move on to the region's next usable replica. Returns 0 if none is left."""
         while self._others:
             other = self._others.pop(0)
             if self._far.peers.usable(other):
-                self.home = other
+                self.replica = other
                 return other
         return 0
 
     def on_reply(self, member: int, message: WriteReply) -> None:
-        if member == self.home:
+        if member == self.replica:
             self._far.on_answer(self, message.status)
 
     def on_disconnected(self, member: int) -> None:
-        if member == self.home:
+        if member == self.replica:
             self._far.ask_next(self)
 
     def on_time(self) -> None:
@@ -103,7 +98,7 @@ class _Copy:
 
 
 class CrossRegionReplication:
-    """Both sides of the long line."""
+    """The sending and the receiving side, on one node."""
 
     def __init__(
         self,
@@ -122,7 +117,7 @@ class CrossRegionReplication:
         self._storage = storage
         self.in_flight_bytes = 0
         self.delays_ms: dict[int, float] = {}
-        """Member of another region → how long it takes until its region has a write: a moving average."""
+        """For each member of another region, a moving average of the time until its region has a write."""
 
     # --- to other regions ---
 
@@ -135,10 +130,8 @@ class CrossRegionReplication:
         done: Done | None = None,
         push: PagesPush | None = None,
     ) -> None:
-        """Send a record that is stored here to every other region that keeps it; `done` follows once for each.
-
-        `push`: its new pages.
-        """
+        """Send a locally stored record, and its new pages in `push`, to each other region. `done` is called once for
+        each."""
         for write_replicas in placement.far:
             target = self.peers.first_usable(write_replicas)
             if not target or self.in_flight_bytes + len(body) > CROSS_REGION_BYTES_MAX:
@@ -171,57 +164,55 @@ class CrossRegionReplication:
     def _ask(self, copy: _Copy) -> bool:
         left_ms = int(copy.sent_ms + FAR_TIMEOUT_MS - self.ports.clock.monotonic_ms())
         message = FarWrite(copy.id, max(1, left_ms), self._view.version, copy.key, copy.body, copy.flags)
-        return self.ports.transport.send(copy.home, message)
+        return self.ports.transport.send(copy.replica, message)
 
     def ask_next(self, copy: _Copy) -> None:
-        """The home that was asked has refused, or gone away: another one may take it."""
-        while copy.next_home():
+        """Ask another replica of the region, because the last one has refused or disconnected."""
+        while copy.next_replica():
             if self._ask(copy):
                 return
         self.end(copy, False)
 
     def on_answer(self, copy: _Copy, status: int) -> None:
-        """The region has answered."""
         if status != Status.OK:
             self.ask_next(copy)
             return
         delay_ms = self.ports.clock.monotonic_ms() - copy.sent_ms
-        before_ms = self.delays_ms.get(copy.home, delay_ms)
-        self.delays_ms[copy.home] = before_ms + DELAY_WEIGHT * (delay_ms - before_ms)
+        before_ms = self.delays_ms.get(copy.replica, delay_ms)
+        self.delays_ms[copy.replica] = before_ms + DELAY_WEIGHT * (delay_ms - before_ms)
         self.end(copy, True)
 
     def end(self, copy: _Copy, stored: bool) -> None:
-        """Whatever has not arrived for certain is kept."""
+        """Finish `copy`, and keep a hint unless the region has acknowledged it."""
         self.peers.requests.close(copy.id)
         self.in_flight_bytes -= len(copy.body)
         if not stored:
-            home = copy.home if self.peers.usable(copy.home) else copy.write_replicas[0]
-            self._keep_far(home, copy.key, copy.body, copy.flags)
+            replica = copy.replica if self.peers.usable(copy.replica) else copy.write_replicas[0]
+            self._keep_far(replica, copy.key, copy.body, copy.flags)
         if copy.done is not None:
             copy.done(stored)
 
-    def _keep_far(self, home: int, key: bytes, body: bytes, flags: int) -> None:
-        """Keep it for another region, unless that took the room that writes in this one may need: a region that is cut
-        off for long must not keep this one from replacing nodes that are down."""
+    def _keep_far(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
+        """Keep a hint for another region, unless it would take the space that this region's sloppy quorums need."""
         hints = self._storage.hints
         if hints.size_bytes + len(body) > hints.bytes_max // FAR_HINTS_DIVISOR:
             self.ports.count("hints_lost")
         else:
-            self._keep(home, key, body, flags)
+            self._keep(replica, key, body, flags)
 
-    def _keep(self, home: int, key: bytes, body: bytes, flags: int) -> None:
+    def _keep(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
         if self._read_only_mode.reason:
             self.ports.count("hints_lost")
             return
         try:
-            self._storage.hints.keep(home, key, body, flags, 0)
+            self._storage.hints.keep(replica, key, body, flags, 0)
         except (Overloaded, StorageError):
             self.ports.count("hints_lost")
 
     # --- from other regions ---
 
     def on_far_write(self, member: int, message: FarWrite, age_ms: float) -> None:
-        """Take a record in, and pass it on to the other replicas of this region."""
+        """Store a record from another region, and pass it on to the other replicas in this one."""
         if message.remaining_ms <= age_ms:
             self.ports.count("expired_requests_dropped")
             return
@@ -243,20 +234,20 @@ class CrossRegionReplication:
         except StorageError:
             passed_on.on_committed(False)
             return
-        except PeerError:  # It is no record.
+        except PeerError:  # The body is not a valid record.
             self.peers.requests.close(passed_on.id)
             raise
         passed_on.start()
 
-    def keep_for(self, home: int, passed_on: _PassedOn) -> None:
-        """A replica of this region does not have it yet."""
-        self._keep(home, passed_on.message.key, passed_on.message.body, passed_on.flags)
+    def keep_for(self, replica: int, passed_on: _PassedOn) -> None:
+        """Keep a hint for a replica in this region that has not acknowledged the record."""
+        self._keep(replica, passed_on.message.key, passed_on.message.body, passed_on.flags)
 
     def version(self) -> int:
         return self._view.version
 
     def fenced(self) -> bool:
-        """Has the disk failed, maybe since it took the record?"""
+        """True if this node has become read-only."""
         return bool(self._read_only_mode.reason)
 
 
@@ -280,7 +271,7 @@ class _PassedOn:
     ) -> None:
         self._far = far
         self._origin = origin
-        """Who waits for the answer; 0: it has it."""
+        """The member that waits for the acknowledgement, or 0 once it has been sent."""
         self.message = message
         self.flags = bucket.flags
         self._awaited = list(placement.neighbours)
@@ -291,21 +282,21 @@ class _PassedOn:
         if message.flags & FLAG_MAJORITY:
             needed = tuple([majority(len(side)) for side in sides])
         self._needed = [(side, min(w, len(side))) for side, w in zip(sides, needed, strict=True)]
-        """While a plan is under way in this region, enough of the replicas before it and of those after it."""
+        """While the partition moves, both its old and its new replicas need a quorum."""
         self._committed: bool | None = None
         self.id = far.peers.requests.open(self, NEAR_TIMEOUT_MS)
 
     def start(self) -> None:
-        """Send it to those that can be used, and keep it for the others."""
+        """Send the record to the usable replicas, and keep hints for the others."""
         far, message = self._far, self.message
         write = Write(self.id, NEAR_TIMEOUT_MS, far.version(), message.key, message.body, self.flags)
-        for home in self._awaited.copy():
-            if not far.peers.usable(home) or not far.ports.transport.send(home, write):
-                self._answered(home, False)
+        for replica in self._awaited.copy():
+            if not far.peers.usable(replica) or not far.ports.transport.send(replica, write):
+                self._answered(replica, False)
         self._look()
 
     def on_committed(self, durable: bool) -> None:
-        """This node's own copy is as durable as the bucket asks, or not stored at all."""
+        """Count this node's own copy, now that it is as durable as the bucket requires or has failed."""
         self._committed = durable
         if durable:
             self._holders.append(self._far.ports.number)
@@ -322,8 +313,8 @@ class _PassedOn:
             self._look()
 
     def on_time(self) -> None:
-        for home in self._awaited.copy():
-            self._answered(home, False)
+        for replica in self._awaited.copy():
+            self._answered(replica, False)
         self._look()
 
     def owed(self) -> Iterable[tuple[int, float]]:
@@ -332,21 +323,19 @@ class _PassedOn:
     def on_silent(self, member: int) -> None:
         pass
 
-    def _answered(self, home: int, stored: bool) -> None:
-        self._awaited.remove(home)
+    def _answered(self, replica: int, stored: bool) -> None:
+        self._awaited.remove(replica)
         if stored:
-            self._holders.append(home)
+            self._holders.append(replica)
         else:
-            self._far.keep_for(home, self)
+            self._far.keep_for(replica, self)
 
     def _is_on_enough(self) -> bool:
         return all(sum([number in side for number in self._holders]) >= needed for side, needed in self._needed)
 
     def _look(self) -> None:
-        """Answer as soon as enough have it, or nobody is left to wait for.
-
-        The hints that are kept here for the others are no further copies, so with too few the sender keeps its own.
-        """
+        """Acknowledge when enough replicas have the record, or refuse when none is left to wait for. Hints do not
+        count."""
         if self._committed is None:
             return
         enough = self._committed and not self._far.fenced() and self._is_on_enough()
