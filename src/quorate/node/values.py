@@ -66,7 +66,7 @@ class NodeValues(Values):
         return may_be_paged(body)
 
     def require(self, key: bytes, record: Record) -> None:
-        if is_paged(record):
+        if record.elements and is_paged(record):
             self._pages.require(key, record)
 
     def require_short_merge(self, key: bytes, record: Record) -> None:

@@ -193,16 +193,15 @@ class RecordStore:
         callback: CommitCallback,
         argument: Any,
         previous_digest: int = NO_PREVIOUS,
-        contested: CommitCallback | None = None,
+        on_conflict: CommitCallback | None = None,
         flags: int = 0,
         is_record: bool = False,
         may_wait: bool = False,
     ) -> None:
-        """Merge a peer's encoded record into the local one. Raises `PeerError` or `StorageError` before it changes
-        anything.
+        """Merge a peer's encoded record into the local one. Raises `PeerError` or `StorageError` before any write.
 
         If the local record has `previous_digest`, the peer's directly follows it, and is stored without a merge. If
-        `Values.conflict` finds a conflict for these `flags`, `contested((argument, conflict), durable)` replaces the
+        `Values.conflict` finds a conflict for these `flags`, `on_conflict((argument, conflict), durable)` replaces the
         callback. `is_record`: `body` is known to be valid. `may_wait`: the caller can repeat the call later, so a long
         merge is refused.
         """
@@ -218,24 +217,14 @@ class RecordStore:
                 self._values.note_next(key, b"" if stored is None else stored[2], theirs)
             self.write(key, body, stored[1] if stored is not None else 0, synced, callback, argument, previous_digest)
             return
+        if may_wait and stored is not None and theirs is not None:
+            self._values.require_short_merge(key, theirs)
+        theirs = theirs or record_of_peer(body)
         if stored is None:
-            self._values.note_merging(key, None, theirs or record_of_peer(body))
+            self._values.note_merging(key, None, theirs)
             self.write(key, body, 0, synced, callback, argument, ABSENT_DIGEST)
             return
-        if may_wait and theirs is not None:
-            self._values.require_short_merge(key, theirs)
-        self._merge_into(
-            stored,
-            theirs or record_of_peer(body),
-            key,
-            body,
-            last_write_wins,
-            synced,
-            callback,
-            argument,
-            contested,
-            flags,
-        )
+        self._merge_into(stored, theirs, key, body, last_write_wins, synced, callback, argument, on_conflict, flags)
 
     def _merge_into(
         self,
@@ -247,7 +236,7 @@ class RecordStore:
         synced: bool,
         callback: CommitCallback,
         argument: Any,
-        contested: CommitCallback | None,
+        on_conflict: CommitCallback | None,
         flags: int,
     ) -> None:
         """The part of `merge` for a key that has a local record. `theirs` is `body`, decoded."""
@@ -261,10 +250,10 @@ class RecordStore:
             self.write(key, body, 0, synced, callback, argument, replaced)
             return
         merged = self._values.merge_into(key, mine, theirs, last_write_wins)
-        if contested is not None:
+        if on_conflict is not None:
             found = self._values.conflict(key, mine, mine_body, theirs, merged, flags, last_write_wins)
             if found is not None:
-                callback, argument = contested, (argument, found)
+                callback, argument = on_conflict, (argument, found)
         if merged is mine:
             body = encode_record(mine)
             if body == mine_body:

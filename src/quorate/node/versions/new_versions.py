@@ -163,6 +163,33 @@ def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: Rules) -> Re
     return Record(new.clock, siblings, new.elements)
 
 
+def _with_elements(
+    old: Record | None,
+    new: Record,
+    context: Context,
+    keeps_elements: VersionVector | None,
+    since: int,
+    unread: list[Sibling],
+    event: tuple[Actor, int, int],
+    rules: Rules,
+) -> Record:
+    """The record `new` of a put, with what the put leaves of `old`, and observed resets for the shards it removes."""
+    actor, time, now_ms = event
+    dot, before = (actor, new.clock[actor]), () if old is None else old.elements
+    if old is not None and keeps_elements is not None:
+        new = Record(new.clock, new.siblings, unseen_elements(before, keeps_elements))
+    if old is not None and since:
+        new = with_unread(new, old, since, unread, dot, now_ms, rules)
+    if before or context.marks:
+        return Record(new.clock, new.siblings, with_observed_resets(before, new.elements, context.marks, dot, time))
+    return new
+
+
+def _has_replaced_all(here: Record, told: Context) -> bool:
+    """True if the only write in `here` has replaced all that the replicas have reported."""
+    return len(without_losers(here.siblings)) <= 1 and not has_names(here.elements) and descends(here.clock, told.clock)
+
+
 def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
     """Give the new value in `made` the origin and stamp of the expiry that it keeps (`node.expiry.origins`)."""
     record = decode_record(made[1])
@@ -372,24 +399,14 @@ class NodeVersions(NewVersions):
         read = record if record is None or not unread else without_strings(record, unread)
         context = replace(context, ended=self._timed(context.ended)) if repeated and operation else context
         new = update(read, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
-        dot = (actor, new.clock[actor])
-        new = new if rules is HEALTHY else _without_old_retries(new, dot, now_ms, rules)
-        if record is not None and keeps_elements is not None:
-            new = Record(new.clock, new.siblings, unseen_elements(record.elements, replaced))
-        if since and record is not None:
-            new = with_unread(new, record, since, unread, dot, now_ms, rules)
-        new = self._with_resets(record, new, context, dot, time)
+        if rules is not HEALTHY:
+            new = _without_old_retries(new, (actor, new.clock[actor]), now_ms, rules)
+        if since or context.marks or (record is not None and record.elements):
+            new = _with_elements(record, new, context, keeps_elements, since, unread, (actor, time, now_ms), rules)
         if len(new.siblings) == 1 and not new.elements:
             return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
         result = _result_beside_others(record, new, actor, replaced, name, since)
         return result, encode_record(new), marker, previous_digest, replaces_all
-
-    def _with_resets(self, record: Record | None, new: Record, context: Context, dot: Dot, time: int) -> Record:
-        """`new`, with observed resets for the counter shards that the put has removed from `record`."""
-        before = () if record is None else record.elements
-        if before or context.marks:
-            return Record(new.clock, new.siblings, with_observed_resets(before, new.elements, context.marks, dot, time))
-        return new
 
     def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
         """`ended`, followed by the current time, which a retry adds to its list (`node.retries.retention`)."""
@@ -398,16 +415,14 @@ class NodeVersions(NewVersions):
     def second_round(
         self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
     ) -> Coordinated | Redo:
-        """Build the record for a put's second round. `body` is what the first round sent, and `told` what the replicas
-        reported.
+        """Build the record for the second round of the put that sent `body`, from what the replicas have `told`.
 
         Raises `CallerError` if another write has replaced an attempt at this put, so that its outcome is unknown.
         """
         record, marker, _ = found
         sent = decode_record(body)
         own, name = sent.siblings[0], key_hash(key)
-        here = record if record is not None else sent
-        kept = unseen_elements(sent.elements, {})
+        here, kept = sent if record is None else record, unseen_elements(sent.elements, {})
         if own.operation in told.ended or lists_as_ended(here, own.operation):
             raise CallerError(_ENDED_MEANWHILE)
         seen = join_contexts(context_of(sent, name), told)
@@ -421,8 +436,7 @@ class NodeVersions(NewVersions):
         if is_taken and event is not None:
             raise CallerError(_TAKEN)
         if event is not None:
-            elements = sent.elements
-            resets = told.marks
+            elements, resets = sent.elements, told.marks
             # During a conversion, the put could lose to any value (`node.buckets.conversion_rules`).
             may_lose = event.time <= told.time or self._view.bucket_of(key).converting
             if may_lose or not set(told.ended).issubset(event.ended) or resets:
@@ -433,18 +447,13 @@ class NodeVersions(NewVersions):
                 elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
         else:
-            # The put is already replaced here. Remove what it had to replace, or write it again if that is the latest
-            # value.
+            # The put is already replaced here. Remove what it had to replace, or write it again if that is later.
             new = sync(here, Record(seen.clock, [], sent.elements))
             has_lost = _has_lost(here, new, told, last_write_wins)  # If it has lost, later changes of elements stay.
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
                 if not is_taken:
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
-                if (
-                    len(without_losers(here.siblings)) > 1
-                    or has_names(here.elements)
-                    or not descends(here.clock, told.clock)
-                ):
+                if not _has_replaced_all(here, told):
                     raise CallerError(_TAKEN)
                 new = here  # The write that took its value has replaced all that this put had to.
         if last_write_wins:
