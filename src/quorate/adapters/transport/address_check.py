@@ -1,7 +1,7 @@
-"""A member whose disk was lost gets its identity back, if it asks from where that member is.
+"""Checks that a candidate that asks for the identity of a member with a lost disk connects from that member's address.
 
-Nothing else tells it from another process that knows the cluster secret and the name of a member that is down. Whoever
-can take over the address of a member passes this check, so the peer ports belong on a network where that is hard.
+Nothing else distinguishes it from another process that knows the cluster secret and the name of a member that is down.
+Anyone who can take over that address passes, so peer ports belong on a trusted network.
 """
 
 from __future__ import annotations
@@ -19,8 +19,10 @@ from quorate.node.membership.metadata import of_value, without_secrets
 
 
 async def checked(reply: CandidacyReply, remote: str) -> CandidacyReply:
-    """`reply`, which gives a candidate the identity of a member; or, if that is not at the address `remote` (host:port)
-    of the candidate, what to do about it."""
+    """Return `reply`, which grants a member's identity, if the candidate's address `remote` belongs to that member.
+
+    Otherwise return a reply that withholds the identity and tells the operator what to do.
+    """
     member = next(member for member in of_value(reply.ring).ring.members if member.id == reply.returns_as)
     host, port = split_address(member.peer_address)
     asking = split_address(remote)[0]
@@ -40,6 +42,7 @@ async def checked(reply: CandidacyReply, remote: str) -> CandidacyReply:
 
 
 def _is_same(asking: str, address: str) -> bool:
-    """Also if both are this machine: its name may lead to another loopback address than connections come from."""
+    """True if the addresses are equal, or are both loopback: a host's name may resolve to another one than it connects
+    from."""
     one, other = ipaddress.ip_address(asking.partition("%")[0]), ipaddress.ip_address(address.partition("%")[0])
     return one == other or (one.is_loopback and other.is_loopback)

@@ -1,10 +1,7 @@
-"""A candidate's side of the peer port: one question to one node, over a connection of its own.
+"""The peer protocol for a node that is not a member yet: one question per connection.
 
-A candidate keeps no connection: each question dials, proves the secret, sends one `Candidacy`, takes the answer, and
-leaves. So nothing has to be kept alive or replaced, and a node that hangs costs its own time limit. Only candidates
-that are about to found a cluster listen as well, and answer each other in the same way.
-
-Rejected: the transport itself in the role of a candidate (it needs members with numbers).
+Each question dials, proves the cluster secret, sends one `Candidacy`, reads the answer and closes. So no connection
+needs to be kept alive. Candidates that are about to found a cluster also listen, and answer each other in the same way.
 """
 
 from __future__ import annotations
@@ -44,22 +41,21 @@ _CODEC = Codec(messages)
 
 
 class Answer(NamedTuple):
-    """What one node said."""
+    """A node's answer to a candidacy."""
 
     name: str
     cluster_id: str
-    """Empty if it is a candidate itself."""
+    """The node's cluster, or "" if it is a candidate itself."""
     reply: CandidacyReply | Candidacy
 
 
 async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str, rng: Rng, tls: PeerTls) -> Answer:
-    """Present `candidacy` to the node at `address` (host:port) and take its answer. Its private `key` is not sent.
+    """Send `candidacy` to the node at `address`, and return its answer. The private `key` is replaced by a proof.
 
-    `cluster_id` is the cluster that the candidate wants into, empty if it does not know. Raises `HandshakeRefused` if
-    one of the two refuses the other, another `PeerError` if the peer is no member, `OSError` if there is no connection
-    or it breaks, `TimeoutError` (an `OSError`) after `CANDIDACY_TIMEOUT_MS`.
+    `cluster_id` is the cluster to join, or "" if unknown. Raises `HandshakeRefused` if either side refuses the other,
+    `PeerError` if the peer is not a node, and `OSError` on a network error or after `CANDIDACY_TIMEOUT_MS`.
     """
-    # With the lowest level, an earlier release answers, so this side refuses it and gives the advice.
+    # Offer the lowest level, so that an old release answers, and this side can refuse it with advice on upgrading.
     identity = Identity(cluster_id, CANDIDATE, candidacy.id, candidacy.name, wire_version_min=FIRST_LEVEL)
     handshake = Handshake(Role.DIALER, identity, Credentials((secret,)), {}, rng.token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CANDIDACY_TIMEOUT_MS / 1000), _connected(address, tls) as link:
@@ -83,9 +79,9 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
 async def answering(
     address: str, candidacy: Candidacy, secret: bytes, rng: Rng, on_asked: Callable[[Candidacy], None], tls: PeerTls
 ) -> AsyncIterator[None]:
-    """Answer other candidates that ask at `address` (host:port) with `candidacy`; `on_asked` is called before.
+    """Listen at `address`, and answer other candidates with `candidacy`. `on_asked` is called with each of theirs.
 
-    Raises `OSError` if the address cannot be listened on.
+    Raises `OSError` if the address cannot be bound.
     """
     answers: dict[asyncio.Task[None], None] = {}
     candidacy = replace(candidacy, key="")
@@ -99,7 +95,7 @@ async def answering(
             if refusal.answer is not None:
                 link.write(refusal.answer)
         except (OSError, PeerError):
-            pass  # It asks again.
+            pass  # The other candidate will ask again.
         finally:
             writer.close()
 
@@ -143,21 +139,23 @@ async def _answer(
 
 
 class Hello(NamedTuple):
-    """What a node says of itself before either side has proved anything."""
+    """What a node says about itself before authentication."""
 
     cluster_id: str
-    """Empty if it is no member yet."""
+    """The node's cluster, or "" if it is not a member yet."""
     wall_ms: int
-    """Its clock."""
+    """The node's wall clock."""
     level: int
-    """The feature level of its ring, if it is a member."""
+    """The feature level of the node's ring, if it is a member."""
 
 
 async def cluster_at(
     address: str, node_id: str, secrets: tuple[bytes, ...], rng: Rng, tls: PeerTls
 ) -> tuple[str, bool]:
-    """(the id of the cluster that the member at `address` (host:port) says it belongs to, whether it has proved one of
-    `secrets`). Raises `PeerError` if there is no member; else as `hello_of`."""
+    """Return the cluster id that the member at `address` reports, and whether it has proved one of `secrets`.
+
+    Raises `PeerError` if there is no member, and `OSError` on a network error or timeout.
+    """
     identity = Identity("", CANDIDATE, node_id, "a member that starts")
     handshake = Handshake(Role.DIALER, identity, Credentials(secrets), {}, rng.token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _connected(address, tls) as link:
@@ -176,10 +174,10 @@ async def cluster_at(
 
 
 async def hello_of(address: str, node_id: str, rng: Rng, tls: PeerTls) -> Hello:
-    """The hello of the node at `address` (host:port), whatever its feature level. Neither side proves anything.
+    """Return the hello of the node at `address`, whatever its feature level. Neither side authenticates.
 
-    Raises `PeerError` if there is no node other than `node_id`, which asks; `OSError` if there is no connection,
-    `TimeoutError` after `CLUSTER_ASK_TIMEOUT_MS`.
+    Raises `PeerError` if no other node answers there, and `OSError` on a network error or after
+    `CLUSTER_ASK_TIMEOUT_MS`.
     """
     identity = Identity(
         "", CANDIDATE, node_id, "a member that starts", wire_version_min=FIRST_LEVEL, admits_lower_levels=True
@@ -195,7 +193,7 @@ _NOTHING_PROVEN = Credentials((b"no secret",))
 
 
 class _Link:
-    """Frames over one stream."""
+    """Reads and writes frames on one stream."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.channel = channel_of(writer.transport)
@@ -208,7 +206,7 @@ class _Link:
         self._writer.write(frame_header(len(body), time.monotonic() * 1000) + body)
 
     def grow(self) -> None:
-        """The peer has proved itself: it may send more at once."""
+        """Allow frames of full size, once the peer is authenticated."""
         self._frames.limit_bytes = FRAME_BYTES_MAX
 
     async def frame(self) -> bytes:

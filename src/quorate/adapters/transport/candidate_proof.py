@@ -1,8 +1,7 @@
-"""How a candidate proves that its id is its own: by a signature that counts on one connection only.
+"""Lets a candidate prove that it owns its id, with a signature that is valid on one connection only.
 
-The id follows from a public key (`node.membership.secrets.id_of_key`), whose private key never leaves the candidate.
-What it signs is the name of the connection (`tls.channel_of`). So somebody in between who knows the cluster secret can
-pose as a member to the candidate, but not as the candidate to a member, which would send it the key that members have.
+The id is derived from a public key, and the candidate signs the TLS channel (`tls.channel_of`). So a third party that
+knows the cluster secret cannot relay the proof, pose as the candidate, and receive the membership key.
 """
 
 from __future__ import annotations
@@ -17,18 +16,18 @@ _PUBLIC_DIGITS: Final = 64
 
 
 def public_key(private: str) -> str:
-    """That of the private key `private`; both are 64 hexadecimal digits."""
+    """Return the public key for `private`. Both are 64 hexadecimal digits."""
     return Ed25519PrivateKey.from_private_bytes(bytes.fromhex(private)).public_key().public_bytes_raw().hex()
 
 
 def proof_of(private: str, channel: bytes) -> str:
-    """What the owner of `private` sends over the connection `channel`."""
+    """Return the public key and the signature that prove possession of `private` on the connection `channel`."""
     signature = Ed25519PrivateKey.from_private_bytes(bytes.fromhex(private)).sign(_PURPOSE + channel)
     return public_key(private) + signature.hex()
 
 
 def proven_key(proof: str, channel: bytes) -> str:
-    """The public key whose owner has sent `proof` over the connection `channel`; empty if it proves nothing."""
+    """Return the public key in `proof` if its signature is valid for the connection `channel`, or else ""."""
     public = proof[:_PUBLIC_DIGITS]
     try:
         signature = bytes.fromhex(proof[_PUBLIC_DIGITS:])

@@ -1,28 +1,19 @@
-"""One connection to a peer: bytes to messages and back, on `asyncio.Protocol`.
+"""One connection to a peer, which converts between bytes and messages. This is on the hot path.
 
-The hot path is here. What it costs on top of encoding and decoding is counted in tens of nanoseconds a message:
-`send` appends to a list and, for the first message of a turn, asks for a flush at its end; `flush` encodes the whole
-list at once and writes one frame; `data_received` cuts frames, decodes each at once, and calls the handler.
+`send` appends to a list. `flush` runs at the end of the loop iteration, and writes the whole list as one frame.
+`data_received` cuts frames, decodes them, and calls the handler directly. There is no receive queue: not reading is the
+backpressure.
 
 Invariants:
-- Before the handshake is done the connection belongs to a stranger: small frames only, nothing delivered, a time limit.
-- An acceptor sends its welcome when the transport lets the peer in (`admit`), which may take a moment.
-- The handler hears of a message only between `on_connected` and `on_disconnected` of its sender.
-- A candidate (`net.handshake`) may send one `Candidacy` and nothing else, is answered on its connection alone,
-  and is otherwise unheard of. To answer costs much more than to ask, so each question takes a connection.
-- Bytes waiting to leave (queued in this turn, plus the socket's buffer) stay below `PEER_OUTPUT_BYTES_MAX`.
-- Whatever a peer sends costs it its connection at most: for what no node would send, the decoder or the handler raises
-  `PeerError`. Any other exception of the handler is our bug and is logged; it costs neither the connection nor the
-  frame's other messages.
+- Until the handshake is done, frames must be small, nothing is delivered, and a time limit applies.
+- The handler receives messages only between `on_connected` and `on_disconnected` for their sender.
+- A candidate may send one `Candidacy` per connection, because answering costs far more than asking.
+- The bytes that wait to be sent stay below `PEER_OUTPUT_BYTES_MAX`.
+- Invalid input raises `PeerError`, which closes the connection. Any other exception of a handler is a bug. It is
+  logged, and the frame's other messages are still delivered.
 
-Silence is counted in *our own* ticks, not in time: a tick renews itself only when it has run, and the loop reads its
-sockets between two ticks, so a node that was itself stopped for a minute counts one tick, reads what lies in its
-buffers, and blames nobody. Each side pings when it has sent nothing, so no ping needs an answer.
-
-Rejected: `asyncio.BufferedProtocol` (measured on uvloop: it saves about 60 µs a MiB where the socket never runs dry,
-and costs a second call into Python for each read of the usual few KiB; and what was cut from a buffer that is used
-again must not outlive the turn), and delivering messages from a queue (another bound, another wait: not reading *is*
-the backpressure).
+Each side pings when it has sent nothing. Silence is counted in this node's own ticks instead of in time, so a node that
+was itself stalled reads its buffers first, and blames no peer.
 """
 
 from __future__ import annotations
@@ -70,45 +61,47 @@ from quorate.node.membership.messages import Candidacy, CandidacyReply
 
 SILENCE_TICKS_MAX: Final = PEER_SILENCE_TIMEOUT_MS // PEER_PING_INTERVAL_MS
 _PIECE_BYTES: Final = 128 * 1024
-"""A larger frame is written in pieces, as the socket takes them: encrypted bytes take their room a second time."""
+"""Larger frames are written in pieces of this size, because TLS would otherwise buffer a second copy of the whole
+frame."""
 
 _WRITE: Final[type] = Write
 _WRITE_REPLY: Final[type] = WriteReply
 _READ: Final[type] = Read
 _READ_REPLY: Final[type] = ReadReply
-"""Names that compiled code need not look up each time."""
+"""Aliases of the most frequent message types, which compiled code can use without a lookup."""
 
 log: Final = logging.getLogger("quorate.peer")
 
 
 class ConnectionOwner(Protocol):
-    """What a connection reports to the transport that it belongs to."""
+    """The events that a connection reports to its transport."""
 
     def connection_opened(self, connection: PeerConnection) -> bool:
-        """False: there are too many strangers already; the connection is dropped."""
+        """Called when the socket has opened. Returns False to drop the connection."""
         ...
 
     def connection_authenticated(self, connection: PeerConnection, peer: Member) -> None:
-        """`peer` has proved who it is: `admit` or `refuse` it, now or soon."""
+        """Called when `peer` is authenticated. The owner must call `admit` or `refuse`, now or later."""
         ...
 
     def connection_ready(self, connection: PeerConnection) -> None:
-        """Messages may be sent and will be delivered from now on."""
+        """Called when messages can be sent and received."""
         ...
 
     def connection_ended(self, connection: PeerConnection, cause: Exception | None) -> None:
-        """Nothing more is sent or delivered; called exactly once."""
+        """Called exactly once, when nothing more will be sent or delivered."""
         ...
 
     def connection_released(self, connection: PeerConnection) -> None:
-        """The socket is closed; called exactly once, after `connection_ended`."""
+        """Called exactly once, after `connection_ended`, when the socket is closed."""
         ...
 
 
 class PeerConnection:
-    """See the module. Has what `asyncio.Protocol` asks for, and is none by name (see `quorate._compiled`).
-    `handshake` says which side this is; `dialled` is the member it leads to, if we dialled; `channel` names the
-    encrypted connection, if the peer dialled."""
+    """Implements `asyncio.Protocol` for one peer. It does not inherit from that class, because it is compiled.
+
+    `dialled` is the member that this side dialled, if it did. Otherwise `channel` identifies the TLS connection.
+    """
 
     __slots__ = (
         "_age",
@@ -160,14 +153,14 @@ class PeerConnection:
         self._channel = channel
         self.dialled = dialled
         self.member = 0
-        """The authenticated peer's number; 0 as long as it is a stranger, or a candidate."""
+        """The peer's member number. 0 until it is admitted, and for a candidate."""
         self.candidate = False
-        """It is authenticated, as a candidate."""
+        """True if the peer has been admitted as a candidate."""
         self.ended = False
         self.counters = PeerCounters()
         self.opened_ms = clock.monotonic_ms()
         self.received_ms = self.opened_ms
-        """When bytes last came."""
+        """The monotonic time at which bytes last arrived."""
         self.remote = "unknown address"
         self._owner = owner
         self._codec = codec
@@ -181,23 +174,24 @@ class PeerConnection:
         self._reader = FrameReader(HANDSHAKE_FRAME_BYTES_MAX)
         self._on_frame: Callable[[float, Body], None] = self._on_handshake_frame
         self._welcome: bytes | None = None
-        """The end of the handshake, to be sent when the peer is admitted."""
+        """The last frame of the handshake, which is sent when the peer is admitted."""
         self._checking: asyncio.Task[None] | None = None
-        """An answer to a candidate that is looked at before it is sent."""
+        """The task that checks a candidate's address before it is given a member's identity."""
         self._age = FrameAge()
         self._delivering: list[PeerMessage] = []
         self._silent_ticks = 0
         self._frames_out_at_tick = 0
         self._compressor: Compressor | None = None
         self._paused = False
-        """The socket takes no more for now."""
+        """True while the socket's buffer is full."""
         self._held: deque[bytes | memoryview] = deque()
-        """Pieces of frames that wait for it."""
+        """The pieces of frames that wait for room in the socket's buffer."""
         self._held_bytes = 0
         self._queue: list[PeerMessage] = []
         self._queued_bytes = 0
         self._room_bytes = MESSAGE_BYTES_MAX
-        """Up to so many queued bytes nothing needs to be looked at: at least that much fits, and in one frame."""
+        """Up to this many bytes can be queued without a closer check: they fit in the output buffer, and in one
+        frame."""
 
     # Called by the loop.
 
@@ -228,10 +222,10 @@ class PeerConnection:
             self._fail(error)
 
     def eof_received(self) -> None:
-        """Nothing more comes; the loop closes the connection."""
+        """Let the event loop close the connection."""
 
     def pause_writing(self) -> None:
-        """The socket is full. What waits to leave is bounded by `send`."""
+        """Hold back further frames, because the socket's buffer is full."""
         self._paused = True
 
     def resume_writing(self) -> None:
@@ -247,7 +241,7 @@ class PeerConnection:
 
     @property
     def incarnation(self) -> int:
-        """Of the peer's store, once it is authenticated."""
+        """The incarnation of the peer's store, once the peer is authenticated."""
         return self._handshake.peer_incarnation
 
     @property
@@ -257,11 +251,11 @@ class PeerConnection:
 
     @property
     def greeting(self) -> bytes:
-        """What the peer said of its store, once it is authenticated."""
+        """The peer's greeting, once the peer is authenticated."""
         return self._handshake.peer_greeting
 
     def admit(self, number: int, counters: PeerCounters, far: bool = False) -> None:
-        """Let the peer in, which has this number. `far`: it is in another region."""
+        """Admit the peer as member `number`. If it is `far`, in another region, frames are compressed."""
         welcome, self._welcome = self._welcome, None
         if welcome is not None:
             self._write(welcome)
@@ -279,15 +273,15 @@ class PeerConnection:
         self._owner.connection_ready(self)
 
     def refuse(self, code: RefusalCode, reason: str) -> None:
-        """Do not let the peer in, and tell it why if this side was dialled."""
+        """Close the connection. If the peer dialled, tell it the reason first."""
         if self.dialled is None:
             self._fail(self._handshake.refuse(code, reason))
         else:
             self._fail(PeerError(f"{code}: {reason}"))
 
     def send(self, message: PeerMessage) -> bool:
-        """See `quorate.base.ports.Transport.send`."""
-        # What the hot path sends, by exact type; see `weigh`, which costs a call.
+        """Queue `message` for the next frame. Returns False if the output buffer is full."""
+        # Weigh the most frequent messages inline, to save a call.
         kind = type(message)
         if kind is _WRITE_REPLY:
             weight = LIGHT_BYTES
@@ -308,7 +302,7 @@ class PeerConnection:
         return True
 
     def flush(self) -> None:
-        """Send what this turn queued, as one frame if it fits in one."""
+        """Send the queued messages, as one frame if they fit."""
         queue = self._queue
         if not queue:
             return
@@ -322,7 +316,8 @@ class PeerConnection:
             self._write(body)
 
     def tick(self) -> None:
-        """Once per `PEER_PING_INTERVAL_MS` of an authenticated connection: judge the peer's silence, break our own."""
+        """Close the connection if the peer has been silent too long, and ping if this side has. Runs every ping
+        interval."""
         if self._silent_ticks >= SILENCE_TICKS_MAX:
             self._fail(PeerError(f"nothing came for {PEER_SILENCE_TIMEOUT_MS} ms, not even a ping"))
             return
@@ -332,7 +327,7 @@ class PeerConnection:
         self._frames_out_at_tick = self.counters.frames_out
 
     def end(self, cause: Exception | None, gracefully: bool = False) -> None:
-        """Stop sending and delivering at once. Idempotent. Gracefully: what was written may still leave."""
+        """Stop sending and delivering. If `gracefully`, frames that were already written still leave. Idempotent."""
         if self.ended:
             return
         self.ended = True
@@ -351,12 +346,12 @@ class PeerConnection:
         self._owner.connection_ended(self, cause)
 
     def abort(self) -> None:
-        """Give up on what could not leave yet."""
+        """Close the socket, and discard what has not been sent yet."""
         if self._transport is not None:
             self._transport.abort()
 
     def output_bytes(self) -> int:
-        """Bytes that wait to leave."""
+        """Return the number of bytes that wait to be sent."""
         return self._queued_bytes + (self._written_bytes() if self._transport is not None else 0)
 
     # Receiving.
@@ -373,7 +368,7 @@ class PeerConnection:
             self._write(answer)
 
     def _on_early_frame(self, sent_ms: float, body: Body) -> None:
-        """A dialer says nothing before it is welcome."""
+        """Reject a frame from a peer that is authenticated but not admitted yet."""
         raise PeerError("a frame came before the handshake was done")
 
     def _on_candidate_frame(self, _sent_ms: float, body: Body) -> None:
@@ -389,7 +384,7 @@ class PeerConnection:
                 log.exception("the candidacy of %s could not be handled; this is a bug", self.remote)
 
     def _answer(self, reply: CandidacyReply) -> None:
-        """Send `reply` if the connection still stands."""
+        """Send `reply` to the candidate. If it grants a member's identity, check the candidate's address first."""
         if self.ended:
             return
         if not reply.returns_as:
@@ -430,7 +425,7 @@ class PeerConnection:
                 log.exception("a %s from member %d could not be handled; this is a bug", type(message).__name__, member)
 
     def _on_late_frame(self, sent_ms: float, body: Body) -> None:
-        """What came in one chunk with whatever ended the connection."""
+        """Ignore a frame that arrived in the same chunk as the one that ended the connection."""
 
     # Sending.
 
@@ -450,7 +445,7 @@ class PeerConnection:
         counters.bytes_out += HEADER_BYTES + size
 
     def _hold(self, header: bytes, body: bytes) -> None:
-        """Write a frame piece by piece, after those that wait already."""
+        """Queue a frame in pieces behind those that are waiting, and write as many as the socket takes."""
         view = memoryview(body)
         self._held.append(header)
         self._held.extend([view[at : at + _PIECE_BYTES] for at in range(0, len(body), _PIECE_BYTES)])
@@ -465,12 +460,12 @@ class PeerConnection:
         self._transport.write(piece)
 
     def _written_bytes(self) -> int:
-        """Of frames that were written, and have not left."""
+        """Return the bytes of the frames that have been written but have not left yet."""
         assert self._transport is not None
         return self._held_bytes + self._transport.get_write_buffer_size()
 
     def _write_split(self, messages: list[PeerMessage]) -> None:
-        """Send `messages`, which are too much for one frame, as several."""
+        """Send `messages`, which do not fit in one frame, as several."""
         if len(messages) == 1:
             log.error("a %s for member %d fits in no frame; it is lost", type(messages[0]).__name__, self.member)
             return
@@ -484,7 +479,7 @@ class PeerConnection:
                 self._write(body)
 
     def _make_room(self, queued_bytes: int, weight: int) -> bool:
-        """Whether a message of `weight` may be queued, looked at closely."""
+        """True if a message of `weight` fits in a frame, and the output buffer has room for `queued_bytes`."""
         assert self._transport is not None
         if weight > MESSAGE_BYTES_MAX:
             log.error("a message of %d bytes for member %d fits in no frame; it is not sent", weight, self.member)

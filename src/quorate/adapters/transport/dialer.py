@@ -1,19 +1,11 @@
-"""Keeps one peer dialled: one attempt at a time, each bounded, with growing and jittered pauses in between.
+"""Keeps dialling one peer while there is no connection, with bounded attempts and a jittered, growing delay.
 
-Of two members the one with the higher number dials. One connection a pair carries both directions, and since only one
-side dials there are no crossing connections to choose between: of two that do cross, each side may keep another one,
-and both are lost.
+Each pair of members shares one connection. The member with the higher number dials *eagerly*, so that two connections
+do not cross. The other dials only every few seconds. That covers firewalls that allow one direction, peers with an
+outdated address, and a removed node that must find out about its removal.
 
-The other side dials as well, but *reluctantly*, once in a few seconds and only while there is no connection: for where
-connections can be opened in one direction alone, the wrong one; for a peer that does not know this node's address; and
-because a removed node that comes back must meet somebody who tells it, though nobody dials it any more.
-A node that is not where the ring says is eager towards all (see `tcp.py`), since most peers cannot dial it.
-
-If all members have moved at once, nobody is where the ring says. Then some attempts go elsewhere (`moved_members`): the
-handshake tells whether they led to the right member.
-
-The pause doubles with every attempt that led to nothing, up to `RECONNECT_DELAY_MAX_MS`; a connection that lasted
-longer than that counts as a success. Jitter keeps the nodes of a cluster that restarts from dialling in step.
+The delay doubles with each failure, up to `RECONNECT_DELAY_MAX_MS`. A connection that lasts longer than that resets it.
+The jitter keeps a restarted cluster's nodes from dialling in step.
 """
 
 from __future__ import annotations
@@ -38,21 +30,19 @@ _DOUBLINGS_MAX = (RECONNECT_DELAY_MAX_MS // RECONNECT_DELAY_MIN_MS).bit_length()
 
 class Connect(Protocol):
     async def __call__(self, member: Member, host: str, port: int) -> None:
-        """Open a connection to `member`, unless there is one; its end is reported to `Dialer.connection_ended`.
-
-        Raises `OSError`.
-        """
+        """Open a connection to `member`, unless there is one. Its end is reported to `Dialer.connection_ended`. Raises
+        `OSError`."""
         ...
 
 
 def reconnect_delay_ms(failures: int, random: float) -> float:
-    """The pause after `failures` attempts in a row that led to nothing; `random` is in [0, 1)."""
+    """Return the delay after this many consecutive `failures`. `random` is in [0, 1)."""
     ceiling_ms = min(RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS << min(failures, _DOUBLINGS_MAX))
     return max(RECONNECT_DELAY_MIN_MS, ceiling_ms * (0.5 + random / 2))
 
 
 class Dialer:
-    """See the module. `on_failure(member, cause)` hears of attempts that did not even connect."""
+    """Dials one member. Calls `on_failure(member, cause)` for each attempt that does not connect."""
 
     def __init__(
         self,
@@ -64,9 +54,9 @@ class Dialer:
         eager: bool = True,
         elsewhere: Callable[[Member, int], str] = lambda member, failures: "",
     ) -> None:
-        """`elsewhere(member, failures)`: host:port to dial next; empty: where the ring says."""
+        """`elsewhere(member, failures)` returns another address to try next, or "" for the address in the ring."""
         self.member = member
-        """May be replaced when the member's address changes; the next attempt uses it."""
+        """The member to dial. It may be replaced when its address changes."""
         self._connect = connect
         self._scheduler = scheduler
         self._rng = rng
@@ -79,21 +69,21 @@ class Dialer:
         self._stopped = False
 
     def start(self) -> None:
-        """Dial now (eager) or soon, and from now on whenever there is no connection."""
+        """Start dialling: immediately if eager, or else after a delay."""
         if self._eager:
             self._attempt()
         else:
             self._retry()
 
     def set_eager(self, eager: bool) -> None:
-        """Whether to dial at once, or only if the peer does not."""
+        """Set whether to redial promptly, or only occasionally because the peer is expected to dial."""
         if eager and not self._eager and self._timer is not None:
             self._timer.cancel()
             self._timer = self._scheduler.call_later(0, self._attempt)
         self._eager = eager
 
     def stop(self) -> None:
-        """Dial no more; an attempt under way is given up."""
+        """Stop dialling, and cancel the current attempt."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -101,7 +91,7 @@ class Dialer:
             self._task.cancel()
 
     def connection_ended(self, lasted_ms: float) -> None:
-        """The connection with the member is over, whichever side had opened it."""
+        """Schedule a new attempt after the connection has ended, whichever side had opened it."""
         self._failures = 0 if lasted_ms > RECONNECT_DELAY_MAX_MS else self._failures + 1
         self._retry()
 
@@ -119,7 +109,7 @@ class Dialer:
     def _attempt(self) -> None:
         self._timer = None
         if self._task is not None and not self._task.done():
-            return  # What comes of it will be heard of.
+            return  # The attempt under way will report its own outcome.
         elsewhere = self._elsewhere(self.member, self._failures)
         self._task = asyncio.get_running_loop().create_task(self._dial(self.member, elsewhere))
 

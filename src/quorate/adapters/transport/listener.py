@@ -1,8 +1,8 @@
-"""Accepts connections on the peer port, and does their TLS handshakes.
+"""Accepts connections on the peer port, and performs their TLS handshakes.
 
-The loop's own server would take any number of strangers that connect and then say nothing. Here at most
-`TLS_HANDSHAKES_MAX` are in their TLS handshake at a time, each for at most `HANDSHAKE_TIMEOUT_MS`. When another one
-comes, the oldest has to go, so those who say nothing keep no member out.
+The event loop's own server would accept any number of clients that connect and stay silent. Here at most
+`TLS_HANDSHAKES_MAX` handshakes run at a time, each for at most `HANDSHAKE_TIMEOUT_MS`. A new connection evicts the
+oldest, so silent clients cannot keep a member out.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from quorate.base.errors import StartupError
 from quorate.base.limits import PEER_CONNECTIONS_MAX, TLS_HANDSHAKES_MAX
 
 ACCEPT_PAUSE_S: Final = 0.1
-"""After an error such as too many open files: nothing says when it is over."""
+"""The pause after `accept` fails, for example because too many files are open."""
 
 log: Final = logging.getLogger("quorate.peer")
 
 
 def bind_failure(address: str, error: OSError) -> StartupError:
-    """Why a node cannot listen for others at `address`, and what to do."""
+    """Return the error, with advice, for a node that cannot listen at its peer `address`."""
     if error.errno == errno.EADDRINUSE:
         return StartupError(
             f"the peer port {address} is in use: another node may be running here; stop it, or choose another port"
@@ -36,11 +36,11 @@ def bind_failure(address: str, error: OSError) -> StartupError:
 
 
 class TlsListener:
-    """Hands each connection to a protocol that `make` makes, once it is encrypted."""
+    """Listens on the peer port, and hands each encrypted connection to a new protocol from `make`."""
 
     def __init__(self, tls: PeerTls, make: Callable[[], asyncio.Protocol]) -> None:
         self.tls = tls
-        """May be replaced: connections that are accepted from then on have the new certificate."""
+        """The TLS configuration for new connections. It may be replaced at any time."""
         self._make = make
         self._accepting: list[asyncio.Task[None]] = []
         self._greeted: dict[asyncio.Task[None], None] = {}
@@ -63,7 +63,7 @@ class TlsListener:
         self._accepting = [loop.create_task(self._accept(listener)) for listener in listeners]
 
     async def close(self) -> None:
-        """Accept no more, and give up on those that are not encrypted yet. Idempotent."""
+        """Stop accepting, and cancel the TLS handshakes that are under way. Idempotent."""
         tasks = [*self._accepting, *self._greeted]
         for task in tasks:
             task.cancel()
@@ -103,4 +103,4 @@ class TlsListener:
                     *(remote, error.reason or error),
                 )
         except OSError:
-            pass  # It has closed the connection, or said nothing in time.
+            pass  # The client closed the connection, or sent nothing in time.

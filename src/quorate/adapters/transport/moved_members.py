@@ -1,9 +1,8 @@
-"""Where to look for members that are not where the ring says, because all have moved at once.
+"""Finds members after all of them have moved to new addresses, so that the ring's addresses are useless.
 
-An operator names the new addresses of some or all members, but not who is where. Every other attempt to reach a member
-goes to one of them. If another member answers there, that is remembered for the attempts to reach that one, so each
-address has to be tried only once or twice. What an unproven hello says is good enough for this: the next handshake
-proves it.
+The operator lists the new addresses, but not which member is at which. Every second attempt to reach a member tries one
+of them. If a different member answers, its address is remembered for the next attempt to reach that one. An
+unauthenticated hello is good enough for this, because the next handshake verifies it.
 """
 
 from __future__ import annotations
@@ -12,20 +11,21 @@ from collections.abc import Collection, Sequence
 
 
 class MeetingPlaces:
-    """`addresses`: host:port of members, without this node's own."""
+    """Chooses among the `addresses` at which other members may be found."""
 
     def __init__(self, addresses: Sequence[str]) -> None:
         self.addresses = addresses
         self._seen: dict[int, str] = {}
 
     def saw(self, number: int, address: str) -> None:
-        """Member `number` answered at `address`, where another one was looked for."""
+        """Remember that member `number` answered at `address`."""
         self._seen[number] = address
 
     def next(self, number: int, failures: int, taken: Collection[str]) -> str:
-        """Where to look for member `number` after so many failed attempts; empty: where the ring says.
+        """Return the address at which to try member `number` after this many `failures`, or "" for its address in the
+        ring.
 
-        `taken`: addresses at which other members are connected.
+        `taken` are the addresses at which other members are connected.
         """
         seen = self._seen.pop(number, "")
         if seen or not failures % 2:

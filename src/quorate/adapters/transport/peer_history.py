@@ -1,7 +1,6 @@
-"""What is known about each peer beyond its present connection: counters for status, and which refusals were logged.
+"""State about each peer that outlives its connections: traffic counters, and the refusals already logged.
 
-Both outlive connections. A peer that is refused dials again every second or so; the operator needs the reason once, at
-full length, and afterwards in the status, not in ten thousand lines of log.
+A refused peer dials again about once a second. The reason is logged once, and afterwards appears only in the status.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _COUNTERS: Final = (
 
 
 class PeerCounters:
-    """Totals over all connections with one peer since this node started. Bytes include headers."""
+    """Totals over all connections with one peer since this node started. Byte counts include frame headers."""
 
     def __init__(self) -> None:
         self.frames_in = 0
@@ -36,24 +35,24 @@ class PeerCounters:
         self.bytes_out = 0
         self.connects = 0
         self.sends_refused = 0
-        """Messages that were not accepted because the output buffer was full."""
+        """The number of messages that were dropped because the output buffer was full."""
         self.last_refusal = ""
-        """Why the latest handshake failed; empty once one has succeeded."""
+        """The reason why the latest handshake failed. Empty once one has succeeded."""
 
     def document(self) -> dict[str, Any]:
-        """All of it, by name."""
+        """Return all counters by name."""
         return {name: getattr(self, name) for name in _COUNTERS}
 
 
 class OnceLog:
-    """Remembers a bounded number of (subject, text) pairs: the oldest are forgotten first."""
+    """Suppresses repeated log lines, by remembering a bounded number of recent (subject, text) pairs."""
 
     def __init__(self, capacity: int = PEER_REFUSALS_REMEMBERED_MAX) -> None:
         self._capacity = capacity
         self._seen: OrderedDict[tuple[str, str], None] = OrderedDict()
 
     def first(self, subject: str, text: str) -> bool:
-        """True if this pair is new, that is, worth a line in the log."""
+        """True if this pair is new, and should be logged."""
         key = (subject, text)
         if key in self._seen:
             self._seen.move_to_end(key)
@@ -64,6 +63,6 @@ class OnceLog:
         return True
 
     def forget(self, subject: str) -> None:
-        """Things changed for `subject`: say it again if it happens again."""
+        """Forget all pairs of `subject`, so that they are logged again if they recur."""
         for key in [key for key in self._seen if key[0] == subject]:
             del self._seen[key]

@@ -1,16 +1,15 @@
-"""Whom a transport may be connected with: the members, and two kinds of others, each for a reason and a time.
+"""The peers that a transport may be connected to: the members, and two kinds of temporary exception.
 
-- A *guest* has a number above all that this node knows, so it is a member of a newer ring than ours (see
-  `net.handshake`). It stays until a ring says who it is, or that its number belongs to somebody else.
-- A *lingering* peer was a member, and is none by the newest ring; for as long as this node says so it keeps the
-  connection that it has and may have another one, since it may have something to hand over.
+- A *guest* has a higher number than any that this node knows, so it belongs to a newer ring. It stays until a ring
+  confirms or contradicts its identity.
+- A *lingering* peer has left the cluster, but may still have data to hand over.
 
-Everybody else is refused, those that were removed by that name.
+All other peers are refused, and former members are told that they were removed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 
 from quorate.base.limits import MEMBERS_MAX
 from quorate.base.members import Departed, Member
@@ -18,32 +17,24 @@ from quorate.base.ranges import NUMBER_MAX
 
 
 class Roster:
-    """See the module. `own_number` is this node's, which is not on the roster."""
+    """The peers that the node `own_number` admits. The node itself is not listed."""
 
     def __init__(self, own_number: int) -> None:
         self.members: dict[int, Member] = {}
         self.departed: tuple[Departed, ...] = ()
         self.changes = 0
-        """How often `change` was called: it may be called again by what it causes."""
+        """Counts the calls of `change`, so that a caller can detect a nested one."""
         self.own: Member | None = None
-        """This node as the ring has it; None if it does not."""
+        """This node's own entry in the ring, or None if it is not a member."""
         self._own_number = own_number
         self._guests: dict[int, Member] = {}
         self._lingering: dict[int, Member] = {}
         self._departed_ids: set[str] = set()
         self._highest = own_number
 
-    def change(
-        self,
-        members: Sequence[Member],
-        departed: Sequence[Departed],
-        lingering: Sequence[int],
-        connected: Container[int],
-    ) -> list[int]:
-        """Go by a newer ring (see `base.ports.Transport.set_members`).
-
-        `connected`: numbers that there is a connection with. Returns the numbers of those who have no place any more.
-        """
+    def change(self, members: Sequence[Member], departed: Sequence[Departed], lingering: Sequence[int]) -> list[int]:
+        """Apply the arguments of `Transport.set_members`, and return the numbers of the peers that are no longer
+        admitted."""
         before = {**self._lingering, **self._guests, **self.members}
         guests = self._guests
         self.changes += 1
@@ -70,37 +61,37 @@ class Roster:
 
     @property
     def expected(self) -> dict[int, Member]:
-        """Who is let in as whom this node knows."""
+        """The members and lingering peers, by number."""
         return {**self._lingering, **self.members}
 
     @property
     def removed(self) -> list[Departed]:
-        """Who is refused by the name of having been removed."""
+        """The former members that are refused and told of their removal."""
         return [gone for gone in self.departed if gone.number not in self._lingering]
 
     def admits(self, peer: Member) -> bool:
-        """May a peer that has proved to be this one have a connection?"""
+        """True if the authenticated `peer` may be connected."""
         member = self.expected.get(peer.number)
         if member is not None:
             return member.id == peer.id
         return self._is_newcomer(peer) and (peer.number in self._guests or len(self._guests) < MEMBERS_MAX)
 
     def welcome(self, peer: Member) -> None:
-        """`peer`, which is admitted, is connected now."""
+        """Record that the admitted `peer` has connected."""
         assert self.admits(peer)
         if peer.number not in self.expected:
             self._guests[peer.number] = peer
 
-    def part(self, number: int) -> bool:
-        """The connection with `number` is over. True if this was all that there was to it, so that it is forgotten."""
-        return self._guests.pop(number, None) is not None
+    def part(self, number: int) -> None:
+        """Forget `number` if it was only a guest, because its connection has ended."""
+        self._guests.pop(number, None)
 
     def peer(self, number: int) -> Member | None:
-        """Whoever has this number, if it may be connected with."""
+        """Return the member, guest or lingering peer with this number, or None."""
         return self.members.get(number) or self._guests.get(number) or self._lingering.get(number)
 
     def is_far(self, number: int) -> bool:
-        """Is this member in another region than this node?"""
+        """True if this member is in another region than this node."""
         member = self.members.get(number)
         return member is not None and self.own is not None and member.region != self.own.region
 
@@ -109,5 +100,5 @@ class Roster:
 
 
 def _departed(gone: Departed) -> Member:
-    """What is known of a member that was gone before this node began to listen."""
+    """Return a placeholder for a former member of which only the number and the id are known."""
     return Member(gone.number, gone.id, f"member {gone.number}", "", "", 1, "", "", "")

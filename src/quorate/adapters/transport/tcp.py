@@ -1,26 +1,18 @@
-"""The `Transport` port over TCP and TLS: which connections exist, and whose they are.
+"""The `Transport` port over TCP and TLS: one listener, one dialer for each member, and one connection for each peer.
 
-One listener, one dialer for every member, eager for those with a lower number (see `dialer.py`), at most one
-authenticated connection a peer. A connection belongs to nobody until its handshake is done: that the peer's kernel
-accepts it proves only that a kernel runs there. Who may have one is said in `roster.py`.
-
-A node whose address in the ring is not the one where it is (`advertised_address`) is eager towards all members: those
-that should dial it cannot, until the ring says where it is.
+`roster` says who is admitted. A node whose address differs from the one in the ring dials all members eagerly, because
+they cannot reach it.
 
 Invariants:
-- `on_connected` and `on_disconnected` alternate for each member, beginning with the former.
-- The newest authenticated connection of a peer replaces the older one, which is dead but does not know it yet: its
-  dialer opens a second one only after it has lost the first. Only if both sides have dialled at the same time, which
-  happens when all members have moved, both keep the connection that the higher number has dialled.
-- That is so for one process. Of two that live with one identity, the one that is connected stays: it is asked over its
-  own connection whether it is there, and the newcomer waits for the answer.
-- A removed member is disconnected by `set_members` itself unless it lingers, and refused by the next handshake.
-- Connections of candidates are at most `CANDIDATE_CONNECTIONS_MAX`, and belong to nobody. The oldest makes room.
-- A candidate gets the identity of a member whose disk was lost only at the address of that member: else whoever knows
-  the cluster secret could take the place of any node that is down.
-- Unauthenticated connections are at most `PEER_CONNECTIONS_MAX`, each for at most `HANDSHAKE_TIMEOUT_MS`. Above that
-  the oldest makes room, so that strangers do not keep members out.
-- A refusal is logged once for each peer and reason until that peer has connected; the status keeps the latest.
+- `on_connected` and `on_disconnected` alternate for each member.
+- A peer's newest connection replaces its older one, which must be dead. If both sides dialled at the same time, both
+  keep the connection that the higher number opened.
+- If a second process with a member's identity connects, the first one stays as long as it answers a probe.
+- A removed member is disconnected, unless it lingers.
+- A candidate gets the identity of a member with a lost disk only at that member's address.
+- Unauthenticated connections and those of candidates are bounded in number. A new one evicts the oldest, so strangers
+  cannot keep members out.
+- A refusal is logged once for each peer and reason, until that peer connects.
 """
 
 from __future__ import annotations
@@ -70,11 +62,10 @@ log: Final = logging.getLogger("quorate.peer")
 
 
 class TcpTransport:
-    """See the module, and `quorate.base.ports.Transport`.
+    """Keeps this node connected to the other members over TCP and TLS.
 
-    `identity` is who this node says it is, `credentials` what it proves that with, `bind_address` host:port,
-    `advertised_address` where others reach it (empty: where the ring says), `meeting_addresses` where members can be
-    found that are not where the ring says. The handler is given here or by `attach`, before `start`.
+    `advertised_address` is where others can reach this node, if that may differ from the ring. `meeting_addresses` are
+    where to look for members that have moved. Pass the handler here or to `attach`, before `start`.
     """
 
     def __init__(
@@ -122,34 +113,35 @@ class TcpTransport:
         self.set_members(members)
 
     def attach(self, handler: PeerHandler) -> None:
-        """Say who hears what arrives; before `start`."""
+        """Set the handler of connections and messages. Call this before `start`."""
         assert not self._running
         self._handler = handler
 
     def use_credentials(self, credentials: Credentials) -> None:
-        """For connections that begin from now on. If a key is dropped, who is no member has to prove another."""
+        """Use `credentials` for new connections. If a key is dropped, disconnect all non-members, so that they
+        authenticate again."""
         dropped = set(self._credentials.membership_keys) - set(credentials.membership_keys)
         self._credentials = credentials
         for connection in [one for one in self._open if dropped and one.member not in self._roster.members]:
             connection.end(None)
 
     def require_level(self, level: int) -> None:
-        """Refuse programs that do not support this feature level, and close the connections with them."""
+        """Refuse releases that do not support this feature level, and close the connections to them."""
         if level > self._identity.wire_version_min:
             self._identity = replace(self._identity, wire_version_min=level)
             for connection in [one for one in self._open if one.level < level]:
                 connection.end(None)
 
     def admit_lower_levels(self, admits: bool) -> None:
-        """See `Identity.admits_lower_levels`. For connections that begin from now on."""
+        """Set `Identity.admits_lower_levels` for new connections."""
         self._identity = replace(self._identity, admits_lower_levels=admits)
 
     def use_tls(self, tls: PeerTls) -> None:
-        """For connections that begin from now on."""
+        """Use another certificate for new connections."""
         self._tls = self._listener.tls = tls
 
     async def start(self) -> None:
-        """Listen, and begin to dial. Raises `StartupError` if the address cannot be bound."""
+        """Start to listen and to dial. Raises `StartupError` if the address cannot be bound."""
         assert self._handler is not None and not self._running
         await self._listen()
         self._running = True
@@ -159,7 +151,7 @@ class TcpTransport:
             self._start_dialing(member)
 
     async def stop(self) -> None:
-        """Close everything; what was queued has `PEER_CLOSE_TIMEOUT_MS` to leave. Idempotent."""
+        """Close all connections, allowing `PEER_CLOSE_TIMEOUT_MS` for queued messages to leave. Idempotent."""
         if not self._running:
             return
         assert self._ticker is not None and self._all_released is not None
@@ -178,8 +170,8 @@ class TcpTransport:
         giving_up.cancel()
 
     def cut_off(self, cut: bool) -> None:
-        """Be without any peer, as if the network were gone, until told otherwise: so that people can watch what that
-        does. Dialers go on trying, and find a way again when it is over."""
+        """Simulate the loss of the network for demonstrations, or end that. Dialers keep trying, and reconnect
+        afterwards."""
         self._is_cut_off = cut
         if cut:
             for connection in list(self._open):
@@ -208,14 +200,14 @@ class TcpTransport:
         self, members: Sequence[Member], departed: Sequence[Departed] = (), lingering: Sequence[int] = ()
     ) -> None:
         roster = self._roster
-        dropped = roster.change(members, departed, lingering, self._ready)
+        dropped = roster.change(members, departed, lingering)
         changes = roster.changes
         for number in [number for number in self._dialers if number not in roster.members]:
             self._dialers.pop(number).stop()
         for number in dropped:
             self._forget(number)
             if roster.changes != changes:
-                return  # `on_disconnected` has called us again, with newer members.
+                return  # `on_disconnected` has made a nested call with newer members.
         for number, member in roster.members.items():
             self._counters.setdefault(number, PeerCounters())
             dialer = self._dialers.get(number)
@@ -226,7 +218,7 @@ class TcpTransport:
                 self._start_dialing(member)
 
     def peer_states(self) -> dict[int, dict[str, Any]]:
-        """By member number: connected, address, output_bytes, and the fields of `PeerCounters`."""
+        """Return the connection state and the `PeerCounters` of each member, by number."""
         states = {}
         for number, member in self._roster.members.items():
             connection = self._ready.get(number)
@@ -291,7 +283,7 @@ class TcpTransport:
         if self._running:
             self._explain_end(connection, cause, was_ready)
         if was_ready:
-            self._roster.part(number)  # The counters stay: the peer counts as well (`exchanged`).
+            self._roster.part(number)  # Keep its counters, which greetings compare with the peer's own.
         led_to = connection.dialled.number if connection.dialled is not None else number
         if (was_ready or connection.dialled is not None) and led_to in self._dialers:
             self._dialers[led_to].connection_ended(self._clock.monotonic_ms() - connection.opened_ms)
@@ -305,10 +297,10 @@ class TcpTransport:
         if not self._open and not self._running and self._all_released is not None:
             self._all_released.set()
 
-    # Judging peers.
+    # Admitting peers.
 
     def _settle_rivals(self, newcomer: PeerConnection, older: PeerConnection, peer: Member, answered: bool) -> None:
-        """Another process with the identity of a connected peer has come; did that one answer when it was asked?"""
+        """Choose between two processes with the identity of `peer`. The older connection stays if it has `answered`."""
         if newcomer.ended:
             return
         if older.ended or not answered:
@@ -328,7 +320,7 @@ class TcpTransport:
             )
 
     def _judge(self, connection: PeerConnection, peer: Member) -> None:
-        """Let a peer in if it is a member, and if its store fits to what is known of it."""
+        """Admit the authenticated `peer` if the roster allows it and the handler accepts its greeting."""
         assert self._handler is not None
         number = peer.number
         if not self._roster.admits(peer):
@@ -346,14 +338,14 @@ class TcpTransport:
             log.info("%s reconnected from %s; dropping its older connection", peer.name, connection.remote)
             older.end(None)
             if not self._roster.admits(peer):
-                # `on_disconnected` of the older connection has removed or exchanged the member.
+                # The handler's `on_disconnected` has just removed or replaced the member.
                 connection.end(PeerError(f"{peer.name} is no member any more"))
                 return
         self._roster.welcome(peer)
         connection.admit(number, self._counters.setdefault(number, PeerCounters()), self._roster.is_far(number))
 
     def _is_crossed(self, newer: PeerConnection, number: int) -> bool:
-        """Did both sides dial at the same time, and is the connection that there is the one to keep?"""
+        """True if both sides dialled at the same time, and the existing connection is the one to keep."""
         older = self._ready.get(number)
         if older is None or newer.opened_ms - older.opened_ms >= PEER_SILENCE_TIMEOUT_MS:
             return False
@@ -400,13 +392,13 @@ class TcpTransport:
         dialer.start()
 
     def _elsewhere(self, member: Member, failures: int) -> str:
-        """Where to look for `member` next, if not where the ring says."""
+        """Return another address at which to try `member` next, or "" for its address in the ring."""
         taken = {connection.remote for connection in self._ready.values() if connection.dialled is not None}
         taken |= {peer.peer_address for number, peer in self._roster.members.items() if number in self._ready}
         return self._meeting.next(member.number, failures, taken)
 
     def _is_eager(self, member: Member) -> bool:
-        """Is it this node that has to dial?"""
+        """True if this node is responsible for dialling `member`."""
         own = self._roster.own
         moved = own is not None and self._advertised_address not in ("", own.peer_address)
         return moved or member.number < self._identity.number
@@ -431,7 +423,7 @@ class TcpTransport:
     # Closing connections.
 
     def _forget(self, number: int) -> None:
-        """`number` has no place here any more, or is another one now."""
+        """Stop dialling and disconnect the peer `number`, which the roster no longer admits."""
         dialer = self._dialers.pop(number, None)
         if dialer is not None:
             dialer.stop()
@@ -452,7 +444,7 @@ class TcpTransport:
                 connection.tick()
 
     def _hear_of_end(self, cause: Exception | None) -> None:
-        """Tell the handler, once, if a member has refused this node for good."""
+        """Tell the handler, once, if a member has proved that this node was removed or displaced."""
         if not isinstance(cause, HandshakeRefused) or not cause.proven or self._end_told:
             return
         if cause.code == RefusalCode.DISPLACED and not self._is_displaced():
@@ -461,31 +453,31 @@ class TcpTransport:
         self._tell("on_removed" if cause.code == RefusalCode.REMOVED else "on_displaced", cause.reason)
 
     def _is_displaced(self) -> bool:
-        """A peer prefers another process with this node's identity: does no other peer want this one for a while?
+        """True if peers have preferred another process with this node's identity for a while, and none has accepted
+        this one.
 
-        Else that is a copy that has come between, and the others refuse it.
+        A single refusal could be caused by a copy that the other members reject.
         """
         now_ms = self._clock.monotonic_ms()
         self._displaced_since_ms = min(self._displaced_since_ms, now_ms)
         return not self._ready and now_ms - self._displaced_since_ms >= DISPLACED_AFTER_MS
 
     def _tell(self, event: str, about: int | str) -> None:
-        """Call the handler's method `event`; its exceptions are our bugs, and not the connection's fault."""
+        """Call the handler's method `event`. An exception is a bug and is logged; it must not affect the connection."""
         try:
             getattr(self._handler, event)(about)
         except Exception:
             log.exception("%s(%r) failed; this is a bug", event, about)
 
-    # Explaining.
+    # Logging.
 
     def _explain_end(self, connection: PeerConnection, cause: Exception | None, was_ready: bool) -> None:
-        """Log why a connection is over, once, and remember a refusal for the status.
+        """Log once why a connection ended, and keep a refusal for the status.
 
-        What a stranger claims about itself may be false, and how it words a refusal is up to it: neither may decide
-        how many lines are logged, so those are counted by code, not by text.
+        Refusals are deduplicated by code, not by text, so that a stranger cannot flood the log by varying its claims.
         """
         if connection.candidate and not isinstance(cause, PeerError):
-            return  # It comes and goes with each question.
+            return  # Candidates close the connection after each question.
         refusal = cause if isinstance(cause, HandshakeRefused) else None
         number = connection.member or (connection.dialled.number if connection.dialled is not None else 0)
         if not number and refusal is not None and refusal.number is not None:

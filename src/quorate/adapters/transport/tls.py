@@ -1,17 +1,14 @@
 """TLS 1.3 between nodes: always on, with nothing to configure.
 
-Each process makes a certificate of its own when it starts, which nobody signs and nobody has to trust. The handshake
-inside (`net.handshake`) proves the cluster's secrets, and covers the certificate that this connection has shown.
-So somebody in between, whose certificate is another one, is found out before any message is sent. Keys are fresh for
-each connection: who learns a secret later cannot read what was recorded before.
+Each process creates a self-signed certificate when it starts, and peers need not trust it. The handshake inside the
+connection (`net.handshake`) proves the cluster's secrets, and covers that certificate. So a third party with another
+certificate is detected before any message is sent. Each connection has fresh keys, so a secret that leaks later does
+not reveal recorded traffic.
 
-Companies with their own PKI name their certificate files instead. Then both sides also demand a certificate that was
-signed by that authority, before they take a byte from each other.
+An operator with a PKI can configure certificate files instead. Both sides then also require a certificate signed by
+that authority.
 
-Rejected: one certificate that all nodes derive from the cluster secret (a stranger who connects would be shown
-something to test guesses of the secret against; all nodes would have to change it at the same moment; a wrong secret, a
-wrong cluster and an old version would all be the same TLS alert), and keys agreed on in advance, without certificates
-(Python offers them from 3.13 on).
+The certificate is not derived from the cluster secret, because anyone who connects could then test guesses against it.
 """
 
 from __future__ import annotations
@@ -35,34 +32,34 @@ from quorate.base.errors import StartupError
 from quorate.base.limits import HANDSHAKE_TIMEOUT_MS, PEER_CLOSE_TIMEOUT_MS
 
 SERVER_NAME: Final = "quorate"
-"""What a dialer calls the other side: it knows members by what they prove, not by names."""
+"""The TLS server name for all peers. Members are identified by the inner handshake, not by name."""
 HANDSHAKE_TIMEOUT_S: Final = HANDSHAKE_TIMEOUT_MS / 1000
 SHUTDOWN_TIMEOUT_S: Final = PEER_CLOSE_TIMEOUT_MS / 1000
 
 
 class CertificateFiles(NamedTuple):
-    """Of a company's own PKI; all are PEM files."""
+    """The PEM files of an operator's own PKI."""
 
     certificate: Path
-    """Of this node, followed by those that lead to the authority, if there are any."""
+    """This node's certificate, followed by any intermediate certificates."""
     key: Path
     authority: Path
-    """What certificates of other nodes are signed by."""
+    """The certificate of the authority that signs all nodes' certificates."""
 
 
 class PeerTls(NamedTuple):
-    """One node's side of TLS with its peers."""
+    """One node's TLS configuration for accepting and opening peer connections."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
     channel: bytes
-    """Names the connections that this node accepts: see `channel_of`."""
+    """The hash of this node's certificate, which identifies the connections that it accepts (see `channel_of`)."""
     valid_s: tuple[float, float] | None = None
-    """From when until when a configured certificate is valid, in seconds since 1970."""
+    """The start and end of a configured certificate's validity, in Unix seconds."""
 
 
 def make_tls(files: CertificateFiles | None = None) -> PeerTls:
-    """With the certificate in `files`, or with a fresh one. Raises `StartupError` if the files cannot be used."""
+    """Return the configuration for `files`, or for a new self-signed certificate. Raises `StartupError`."""
     if files is not None:
         return _tls_of_files(files)
     password = os.urandom(32).hex().encode()  # The key may pass through a temporary file.
@@ -79,14 +76,14 @@ def make_tls(files: CertificateFiles | None = None) -> PeerTls:
 
 
 def channel_of(transport: asyncio.BaseTransport) -> bytes:
-    """What names the connection `transport`, which this side has opened: the certificate that it was shown."""
+    """Return the hash of the certificate that the peer showed on `transport`, a connection that this side opened."""
     connection: ssl.SSLObject | None = transport.get_extra_info("ssl_object")
     shown = connection.getpeercert(binary_form=True) if connection is not None else None
     return _named(shown) if shown else b""
 
 
 async def connect(tls: PeerTls, make: Callable[[], asyncio.Protocol], host: str, port: int) -> asyncio.Transport:
-    """Connect with a peer, and give the connection to the protocol that `make` makes. Raises `OSError`."""
+    """Open a TLS connection to a peer, and hand it to a new protocol from `make`. Raises `OSError`."""
     transport, _ = await asyncio.get_running_loop().create_connection(
         make,
         host,
@@ -103,12 +100,12 @@ def _contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     for context in (server, client):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-    server.num_tickets = 0  # Each connection has keys of its own.
+    server.num_tickets = 0  # No session resumption, so every connection has fresh keys.
     return server, client
 
 
 def _fresh_certificate(password: bytes) -> tuple[bytes, bytes, bytes]:
-    """(the certificate as DER, the same as PEM, its key as PEM and encrypted with `password`)."""
+    """Return a new certificate as DER and as PEM, and its key as PEM encrypted with `password`."""
     key = Ed25519PrivateKey.generate()
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, SERVER_NAME)])
     certificate = (
@@ -148,7 +145,7 @@ def _tls_of_files(files: CertificateFiles) -> PeerTls:
 
 
 def _no_password(key: Path) -> Callable[[], str]:
-    """OpenSSL would ask for one at the terminal."""
+    """Return a password callback that fails. Without one, OpenSSL would prompt at the terminal."""
 
     def refuse() -> str:
         raise ValueError(f"{key} is encrypted")

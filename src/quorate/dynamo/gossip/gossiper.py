@@ -130,4 +130,4 @@ class GossipRounds:
         try:
             self._ports.engine.write([(Space.META, GENERATION_KEY, sealed(generation.to_bytes(8, "big")))])
         except StorageError as error:
-            log.error("the generation could not be noted: %s", error)
+            log.error("could not store the gossip generation: %s", error)

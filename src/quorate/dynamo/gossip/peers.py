@@ -57,6 +57,10 @@ class Peers:
             return not self._read_only_mode.reason
         return member not in self.disconnected and member not in self.detector.suspects
 
+    def unusable(self) -> list[int]:
+        """Return the other members that are disconnected or suspected."""
+        return [member for member in self._view.other_numbers if not self.usable(member)]
+
     def first_usable(self, members: tuple[int, ...]) -> int:
         """Return the first usable one of `members`, or 0 if there is none."""
         return next((member for member in members if self.usable(member)), 0)

@@ -134,7 +134,7 @@ class Candidates:
 
         def on_found(present: Present, tried: int) -> None:
             others = len(self._view.names) - 1
-            down = [number for number in self._view.other_numbers if not self._peers.usable(number)]
+            down = self._peers.unusable()
             elsewhere = [member for member in members if member.number in down and member.host != former.host]
             if present:
                 by = ", ".join(self._peers.names(present[former.number]))
@@ -159,7 +159,7 @@ class Candidates:
                 )
                 answer(replace(reply, waits_for=text))
             else:
-                log.info("%s has an empty disk: it gets its identity back, and is filled", former.name)
+                log.info("%s has an empty disk: it gets its identity back, and bootstraps", former.name)
                 answer(replace(reply, ring=self._rings.chain.confirmed, returns_as=former.id))
 
         find_reachable(self._ports, self._view, self._peers, [former.number], on_found)

@@ -198,7 +198,7 @@ class JointPlacements:
 
     def _giving_up(self, scheme: Scheme) -> list[str]:
         """Return the other regions from which the first region after the plan must bootstrap."""
-        return [*self._dropping(scheme), *self._giving_up_turns(scheme)]
+        return [*self._dropping(scheme), *self._former_first(scheme)]
 
     def _dropping(self, scheme: Scheme) -> list[str]:
         """Return the regions that stay in the cluster but stop storing these buckets, unless another region bootstraps
@@ -210,7 +210,7 @@ class JointPlacements:
         bootstrap = [region if region in kept_before else kept_before[0] for region in kept_after]
         return [region for region in kept_before if region not in bootstrap and self._after.has(region)]
 
-    def _giving_up_turns(self, scheme: Scheme) -> list[str]:
+    def _former_first(self, scheme: Scheme) -> list[str]:
         """Return the previous first region, if it is a bootstrap source only because of
         `Transition.fills_next_first`."""
         if self.transition is None or self.transition.fills_next_first is not True or not self.changes_first(scheme):
@@ -218,9 +218,9 @@ class JointPlacements:
         first = self._before.keeping(counts_of(scheme)[0], regions_kept(scheme)[0])[0]
         return [] if first in self._dropping(scheme) else [first]
 
-    def moves_only_turns(self, scheme: Scheme, pair: Change) -> bool:
+    def moves_only_leases(self, scheme: Scheme, pair: Change) -> bool:
         """True if `pair` only hands the role of first region to replicas that already store the partition."""
-        regions = self._giving_up_turns(scheme)
+        regions = self._former_first(scheme)
         if not regions:
             return False
         return [self.ring.member(side[0]).region for side in pair] == [regions[0], self._kept_after(scheme)[0]]
@@ -260,18 +260,8 @@ class JointPlacements:
         if self.transition is None or self.connecting:
             far, all_replicas = self._elsewhere(partition, scheme, read.replicas)
             copies = self._near_copies(scheme, all_replicas, read.replicas)
-            return JointPlacement(
-                read.replicas,
-                (read.replicas,),
-                read.replicas,
-                read.fallbacks,
-                far,
-                all_replicas,
-                (),
-                copies,
-                None,
-                first,
-            )
+            own = read.replicas
+            return JointPlacement(own, (own,), own, read.fallbacks, far, all_replicas, copies=copies, first_sides=first)
         before = before_lists.replicas(partition, of_before)
         after = after_lists.replicas(partition, of_after)
         write_replicas = read.replicas

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -74,8 +73,7 @@ class LevelChanges:
         def raised(present: ClusterMetadata) -> ClusterMetadata:
             if present.ring.transition is not None or present.ring.members != asked:
                 raise CallerError("the cluster is changing. Wait until `quorate transfers` shows no change")
-            ring = replace(present.ring, version=present.ring.version + 1)
-            return replace(present, ring=ring).at_level(max(level, present.level))
+            return present.next_version().at_level(max(level, present.level))
 
         if failure := await self._decisions.decided(raised):
             return failure

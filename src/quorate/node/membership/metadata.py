@@ -119,6 +119,10 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     def at_level(self, level: int) -> ClusterMetadata:
         return replace(self, raised_level=level)
 
+    def next_version(self) -> ClusterMetadata:
+        """Return the same metadata with the next ring version, as the basis of a change that needs no plan."""
+        return replace(self, ring=replace(self.ring, version=self.ring.version + 1))
+
     def public(self) -> ClusterMetadata:
         """Return a copy without secrets and password hashes, for nodes that are not members."""
         return replace(self, secrets=[], users=without_passwords(self.users))

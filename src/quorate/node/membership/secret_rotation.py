@@ -85,8 +85,7 @@ class SecretRotation:
         def change(present: ClusterMetadata) -> ClusterMetadata:
             if present.secrets != before:
                 raise CallerError("the secret is being changed through another node. Run the command again")
-            ring = replace(present.ring, version=present.ring.version + 1)
-            return replace(present, ring=ring, secrets=after)
+            return replace(present.next_version(), secrets=after)
 
         stuck = await no_majority(self._ports, self._peers, self._rings)
         return stuck or await self._decisions.decided(change)

@@ -12,7 +12,6 @@ until the next round of gossip.
 from __future__ import annotations
 
 import logging
-from bisect import bisect_right
 from typing import Final
 
 from quorate.base.node_ports import Ports
@@ -25,24 +24,24 @@ log = logging.getLogger(__name__)
 
 
 class Clocks:
-    """One node's comparison of clocks."""
+    """Collects the peers' wall clocks, and sets `NodeView.wrong_clock`."""
 
     def __init__(self, ports: Ports, view: NodeView) -> None:
         self._ports = ports
         self._view = view
         self._epochs_ms: dict[int, float] = {}
-        """Connected peer → its wall clock minus this node's monotonic clock."""
+        """For each connected peer, its wall clock minus this node's monotonic clock."""
         self.notice = ""
-        """For `status`, if clocks differ and no majority shows which is right."""
+        """A warning for `quorate status` if clocks differ, and no majority shows which is right."""
 
     def start(self) -> None:
-        """Check now, and then periodically."""
+        """Check the clocks now, and then periodically."""
         if interval_ms := self._ports.options.clock_check_interval_ms:
             self._check()
             self._ports.scheduler.call_later(interval_ms, self.start)
 
     def on_time(self, member: int, wall_ms: int) -> None:
-        """`member` has sent its time. 0: its version sends none."""
+        """Record the wall clock that `member` has sent. Quorate 0.10 sends none, which arrives as 0."""
         if not wall_ms or not self._ports.options.clock_check_interval_ms:
             return
         is_first = member not in self._epochs_ms
@@ -54,29 +53,31 @@ class Clocks:
         self._epochs_ms.pop(member, None)
 
     def _check(self) -> None:
-        offsets_ms, hosts = self._offsets_ms()
-        skew_ms, needed = self._ports.options.clock_skew_max_ms, majority(hosts)
-        far_ms = sorted([offset_ms for offset_ms in offsets_ms if abs(offset_ms) > skew_ms])
-        agreeing = 1 + len(offsets_ms) - len(far_ms)
-        wrong = self.notice = ""
-        for place, offset_ms in enumerate(far_ms):
-            if bisect_right(far_ms, offset_ms + skew_ms) - place >= needed:
-                wrong = f"its clock is {_difference(offset_ms)} those of most hosts. {_ADVICE}"
-        lacks_host = len(offsets_ms) < hosts - 1
-        if not wrong and lacks_host and agreeing < needed and (far_ms or not offsets_ms):
-            wrong = self._view.wrong_clock  # The restart of a peer does not correct this clock.
-        if far_ms and not wrong and agreeing < needed:
-            self.notice = f"its clock is {_difference(far_ms[0])} that of another host. {_ADVICE}"
+        wrong, self.notice = self._judge()
         if wrong and not self._view.wrong_clock:
             log.error("not serving: %s", wrong)
         elif self._view.wrong_clock and not wrong:
             log.info("the clock agrees with those of the other hosts again")
         self._view.set_wrong_clock(wrong)
 
-    def _offsets_ms(self) -> tuple[list[float], int]:
-        """How far this clock is ahead of each other host that has sent its time, and the number of all hosts.
+    def _judge(self) -> tuple[str, str]:
+        """Return the reason why this clock is wrong, and a warning if clocks differ without a verdict. Both may be ""."""
+        offsets_ms, hosts = self._offsets_ms()
+        skew_ms, needed = self._ports.options.clock_skew_max_ms, majority(hosts)
+        far_ms = sorted([offset_ms for offset_ms in offsets_ms if abs(offset_ms) > skew_ms])
+        if shared_ms := _shared_offset_ms(far_ms, skew_ms, needed):
+            return f"its clock is {_difference(shared_ms)} those of most hosts. {_ADVICE}", ""
+        agreeing = 1 + len(offsets_ms) - len(far_ms)
+        if agreeing >= needed or (offsets_ms and not far_ms):
+            return "", ""
+        if self._view.wrong_clock and len(offsets_ms) < hosts - 1:
+            return self._view.wrong_clock, ""  # A peer that is down or restarting does not correct this clock.
+        return "", f"its clock is {_difference(far_ms[0])} that of another host. {_ADVICE}" if far_ms else ""
 
-        Workers of a host share a clock, so they count once. If all members name the same host, each counts.
+    def _offsets_ms(self) -> tuple[list[float], int]:
+        """Return how far this clock is ahead of each other host that has sent its time, and the number of hosts.
+
+        Workers of a host share a clock, so they count once. If all members name the same host, each counts separately.
         """
         members, clock = self._view.ring.members, self._ports.clock
         has_hosts = len({member.host for member in members}) > 1
@@ -85,6 +86,12 @@ class Clocks:
         offsets_ms = {host_of[peer]: own_ms - epoch_ms for peer, epoch_ms in self._epochs_ms.items() if peer in host_of}
         offsets_ms.pop(host_of.get(self._ports.number, ""), None)
         return list(offsets_ms.values()), len(set(host_of.values()))
+
+
+def _shared_offset_ms(offsets_ms: list[float], skew_ms: int, needed: int) -> float:
+    """Return an offset on which `needed` of the sorted `offsets_ms` agree to within `skew_ms`, or 0 if there is none."""
+    groups = zip(offsets_ms, offsets_ms[needed - 1 :], strict=False)
+    return max((lowest for lowest, highest in groups if highest <= lowest + skew_ms), default=0.0)
 
 
 def _difference(offset_ms: float) -> str:

@@ -1,32 +1,20 @@
-"""Incarnations: how members tell the latest state of a store from an older one, and from a copy that runs beside it.
+"""The rules by which members detect that a store is an older copy of itself, or belongs to a copy of the cluster.
 
-Each start of a store begins an *incarnation*. Its number is the first epoch that it may mint (`causality.actor`), so it
-only grows, and two copies of one store never get the same. When two members connect, each says which incarnation it
-is in, and what it remembers of all others: the latest incarnation that it has met, how many frames came from it, and
-for how long they have been in contact. Then each judges the other, before anything else is said (`judge`).
+Each start of a store begins an *incarnation*. Its number is the first epoch that the store may use, so it only grows,
+and two copies of a store never share one. When two members connect, they exchange a `Greeting` with what each remembers
+of all others, and `judge` draws the conclusions:
 
-- A peer that remembers a later incarnation of this store than the store itself was connected with another state of it.
-  So the store was set back: to a snapshot, or by a backup that was put in its place. The same is true if the last
-  incarnation has lasted longer for the peer than for the store.
-- A peer that has received more from this very incarnation than it remembers to have sent: the machine was set back
-  together with its memory.
-- A peer that was in contact with a copy of some member's store while that member was connected here belongs to a copy
-  of the cluster. The two never merge, whichever connected first.
+- If the peer remembers an incarnation that this store does not, or a longer one, the store was restored from a snapshot
+  or a backup.
+- If the peer has received more frames from the current incarnation than it has sent, the machine was restored together
+  with its memory.
+- If the peer was in contact with a copy of some member while that member was connected here, the peer belongs to a copy
+  of the cluster. The two never merge.
 
-That a store of the same member is connected to the peer right now is not judged here: the transport asks it.
+All times are durations on a monotonic clock, so a wrong wall clock cannot split a cluster. A peer whose current
+incarnation is already known here is never taken for part of a copy.
 
-Invariants: times are durations by each teller's monotonic clock, and of its present incarnation, so no wall clock can
-split a cluster. A peer whose present incarnation is known here is never an alien: what it remembers of a copy that has
-visited it is corrected as soon as the original connects. A store never goes on from an incarnation that leaves it too
-few epochs, whoever says that it had one.
-
-What this cannot tell: two members whose disks were lost and restored from two copies that have met each other before,
-while no other member is up.
-
-Not to be confused with the generation in gossip, which also grows within one incarnation (`gossip`).
-
-Rejected: an id for each incarnation of the cluster (a copy has it as well); a fingerprint of machine and directory (a
-clone of a machine keeps it, and a move changes it).
+One case goes undetected: two members are restored from copies that have met each other, while no other member is up.
 """
 
 from __future__ import annotations
@@ -43,18 +31,21 @@ from quorate.base.ranges import Count, Number
 from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
 
 INCARNATIONS_MAX: Final = 32
-"""Incarnations that a store remembers of itself."""
+"""The number of its own incarnations that a store remembers."""
 INCARNATIONS_MET_MAX: Final = 8
-"""Incarnations that it remembers of each other member: the latest may not have heard yet that there was one before
-it."""
+"""The number of incarnations that a store remembers of each other member, whose latest one may not know of its
+predecessor."""
 CONTACTS_MAX: Final = 64
-"""Members that one greeting tells of: the peer itself, and those in contact last."""
+"""The most members that a greeting describes: the peer itself, and those most recently in contact."""
 AGE_SLACK_MS: Final = 120_000
-"""A store notes once a minute how long its incarnation has lasted, and a crash may cost it half a minute more."""
+"""How far a store may underestimate an incarnation's duration. It saves that once a minute, and a crash can lose 30 s
+more."""
 COEXISTENCE_MS: Final = 15_000
-"""Two stores of one member that were alive side by side for longer are two. A restart that one peer notices later than
-another looks like that for a while: for the 1.5 s until a connection counts as dead, and 7.5 s more if that peer stood
-still, which it does not notice (`node.peers.known_incarnations`)."""
+"""Two incarnations of a member that overlapped for longer than this are separate copies.
+
+A plain restart can appear to overlap briefly: 1.5 s until a connection counts as dead, and 7.5 s more if the observer
+was stalled.
+"""
 DURATION_MAX_MS: Final = 2**48
 
 Epoch = Annotated[int, msgspec.Meta(ge=0, le=EPOCH_MASK)]
@@ -65,57 +56,57 @@ class Contact(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What a store remembers of another member."""
 
     incarnation: Epoch
-    """The latest that it has met."""
+    """The member's latest incarnation that the store has met."""
     frames: Count = 0
-    """How many came from that incarnation."""
+    """The number of frames received from that incarnation."""
     since_ms: DurationMs = 0
-    """How long ago the teller met it, in the teller's present incarnation; 0: in an earlier one."""
+    """The time since the store first met that incarnation, or 0 if that was before its own last start."""
     last_ms: DurationMs = 0
-    """How long ago they were last connected; 0: they are."""
+    """The time since the two were last connected, or 0 if they are connected now."""
     disk: Epoch = 0
-    """The first incarnation of the store on its disk. Copies of a disk have the same one."""
+    """The first incarnation on the member's disk. Copies of a disk have the same value."""
 
 
 class Greeting(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What a store says to a member when they connect."""
+    """What a node sends to a member in the handshake, so that each can detect restored and copied stores."""
 
     age_ms: DurationMs
-    """For how long it has been alive and watching, without a gap."""
+    """How long the sender has been running without a stall or a jump of its clock."""
     contacts: Annotated[dict[Number, Contact], msgspec.Meta(max_length=CONTACTS_MAX)]
     met: Annotated[list[Epoch], msgspec.Meta(max_length=INCARNATIONS_MET_MAX)] = []
-    """The latest incarnations of the member that is greeted, ascending."""
+    """The receiver's latest incarnations that the sender has met, ascending."""
     lasted_ms: Count = 0
-    """For how long, in all, the teller was connected with the last one of them."""
+    """The total time for which the sender was connected to the last incarnation in `met`."""
     disk: Epoch = 0
-    """The first incarnation of the teller's store."""
+    """The first incarnation of the sender's store."""
 
 
 class Own(msgspec.Struct, frozen=True, gc=False):
-    """What a store knows when it judges a greeting."""
+    """What this node knows when it judges a peer's greeting."""
 
     number: int
     incarnations: Sequence[int]
-    """Its own, ascending; the last one is the present one."""
+    """This store's incarnations, ascending. The last is the current one."""
     age_ms: int
     contacts: Mapping[int, Contact]
     connected: bool
-    """Is any other member than the one that greets connected?"""
+    """True if any member other than the greeting peer is connected."""
     former_age_ms: int = -1
-    """How long the incarnation before the present one lasted, as far as the disk knows; -1: it does not."""
+    """How long this store's previous incarnation lasted according to its disk, or -1 if unknown."""
     disk: int = 0
 
 
 class Verdict(IntEnum):
-    """What follows from a greeting."""
+    """The conclusion that `judge` draws from a peer's greeting."""
 
     FINE = 0
-    """The peer remembers no incarnation that this store does not."""
+    """The peer remembers no incarnation of this store that the store itself does not."""
     VISITED = 1
-    """A copy of this store has been connected with the peer, and was not the original."""
+    """The peer has been connected to a copy of this store, and this store is the original."""
     SET_BACK = 2
-    """This store is an older state of itself."""
+    """This store is an older copy of itself."""
     RESUMED = 3
-    """This machine was set back together with its memory: what the present incarnation did since is forgotten."""
+    """This machine was restored together with its memory, and has forgotten part of its current incarnation."""
     ALIEN = 4
     """The peer belongs to a copy of this cluster."""
 
@@ -129,7 +120,7 @@ def encode_greeting(greeting: Greeting) -> bytes:
 
 
 def decode_greeting(encoded: bytes) -> Greeting:
-    """Raises `PeerError` if it is malformed or out of bounds. Empty (an earlier release): it remembers nothing."""
+    """Decode a greeting. Older releases send an empty one. Raises `PeerError` if it is malformed."""
     if not encoded:
         return Greeting(0, {})
     try:
@@ -138,13 +129,13 @@ def decode_greeting(encoded: bytes) -> Greeting:
         raise PeerError(f"a greeting is malformed, or out of bounds: {error}") from error
     if max(greeting.met, default=0) <= EPOCH_GIVEN_MAX:
         return greeting
-    # Not refused: the teller may only repeat what another peer has made it believe, and has to stay connected.
+    # Drop impossible incarnations, but keep the peer: it may only be repeating what another node told it.
     return replace(greeting, met=[incarnation for incarnation in greeting.met if incarnation <= EPOCH_GIVEN_MAX])
 
 
 def judge(own: Own, peer: int, incarnation: int, greeting: Greeting, sent: int) -> Verdict:
-    """What follows from what `peer`, in its `incarnation`, remembers. `sent`: frames sent to it in the present
-    incarnation."""
+    """Judge the greeting of `peer`, which is in this `incarnation`. `sent` counts the frames sent to it since this node
+    started."""
     present = own.incarnations[-1]
     about_us = greeting.contacts.get(own.number)
     if about_us is not None and about_us.incarnation == present and about_us.frames > sent:
@@ -165,7 +156,8 @@ def judge(own: Own, peer: int, incarnation: int, greeting: Greeting, sent: int) 
 
 
 def _outlasted(own: Own, greeting: Greeting) -> bool:
-    """Was the peer connected with the former incarnation of this store when that, by the store's disk, was over?"""
+    """True if the peer was connected to this store's previous incarnation for longer than the disk says that it
+    lasted."""
     if own.former_age_ms < 0 or greeting.met[-1:] != own.incarnations[-2:-1]:
         return False
     slack_ms = AGE_SLACK_MS + greeting.lasted_ms // 1000  # Clocks drift.
@@ -173,10 +165,10 @@ def _outlasted(own: Own, greeting: Greeting) -> bool:
 
 
 def _is_alien(own: Own, peer: int, incarnation: int, greeting: Greeting) -> bool:
-    """Was a copy of some member's store alive in the peer's world while that member was in contact with this one?
+    """True if the peer has seen a copy of some member's store while this node was in contact with the original.
 
-    Two stores that began on different disks are no copies. The members have given an empty one the name of a member
-    that they could not reach, and now that one is back.
+    Stores that began on different disks are not copies: an empty node was given the name of an unreachable member, and
+    that member has returned.
     """
     ours = {**own.contacts, own.number: Contact(own.incarnations[-1], since_ms=own.age_ms, disk=own.disk)}
     others = {**greeting.contacts, peer: Contact(incarnation, since_ms=greeting.age_ms, disk=greeting.disk)}

@@ -1,15 +1,11 @@
-"""Introductions: two nodes compare what they know of each other's stores before either uses the other.
+"""Introductions: two nodes describe their stores to each other before either uses the other.
 
-The handshake proves who the peer is, not what became of its store: it may be new, or an older copy of itself. So a
-connection begins with an `Introduction` in each direction. A member counts as connected (`NodePeers.connected`) only
-once it has answered this node's introduction; by then both have judged what the other said. Reads, writes, hints and
-exchanges all start from there, so none of them ever meets a store that has not been judged.
+The handshake proves who a peer is, but its store may be empty or out of date. So each side sends an `Introduction`, and
+a member counts as connected only once it has answered. Reads, writes, hints and repair all wait for that. Messages
+about the ring do not, because a node may need them to learn who its peers are.
 
-Messages about the ring do not wait: a node may need them to learn who its peers are.
-
-The answer is also the first measurement of how far away the peer is (`dynamo.gossip.failure_detector`).
-
-Invariant: an introduction that is lost is repeated for as long as the connection lasts.
+A lost introduction is repeated for as long as the connection lasts. The answer is also the first measurement of the
+peer's distance.
 """
 
 from __future__ import annotations
@@ -26,13 +22,13 @@ from quorate.node.peers.peers import NodePeers
 
 FIRST_TIMEOUT_MS: Final = 500
 TIMEOUT_MAX_MS: Final = 8_000
-"""Each attempt waits twice as long as the one before, up to this: a slow peer is heard in the end."""
+"""The timeout doubles with each attempt, up to this limit, so that a slow peer is heard eventually."""
 RETRY_DELAY_MS: Final = 50.0
-"""After a question that could not even be sent."""
+"""The delay before another attempt if the introduction could not be sent at all."""
 
 
 class Introductions:
-    """Of one node, with all of its peers."""
+    """Exchanges introductions with each peer that connects."""
 
     def __init__(
         self,
@@ -42,7 +38,7 @@ class Introductions:
         state: Callable[[], StoreState],
         on_introduced: Callable[[int], None],
     ) -> None:
-        """`state()`: what this node says of its store. `on_introduced(member)`: it may be used from now on."""
+        """`state()` describes this node's store. `on_introduced(member)` is called when a member may be used."""
         self._ports = ports
         self._view = view
         self._peers = peers
@@ -50,18 +46,18 @@ class Introductions:
         self._on_introduced = on_introduced
         self._rounds = 0
         self._round_of: dict[int, int] = {}
-        """Peer → the number of the introduction under way."""
+        """For each peer, the serial number of the introduction that is under way."""
         self.on_state: list[Callable[[int, StoreState], None]] = []
-        """Called, in this order, with (peer, what it says of its store), before that peer counts as connected."""
+        """Called in order with each peer and the state of its store, before that peer counts as connected."""
 
     def begin(self, member: int) -> None:
-        """`member` has connected, or has become a member."""
+        """Introduce this node to `member`, which has just connected or joined."""
         self._rounds += 1
         self._round_of[member] = self._rounds
         self._ask(member, self._rounds, FIRST_TIMEOUT_MS)
 
     def again(self) -> None:
-        """This node has learned something that its peers may have to know: tell all that are connected."""
+        """Repeat the introduction to all connected members, because this node's `StoreState` has changed."""
         for member in self._view.other_numbers:
             if self._ports.transport.connected(member):
                 self.begin(member)
@@ -70,7 +66,7 @@ class Introductions:
         self._round_of.pop(member, None)
 
     def on_introduction(self, member: int, message: Introduction) -> None:
-        """A peer introduces itself."""
+        """Process a peer's introduction, and answer with this node's own state."""
         self._judge(member, message.state)
         self._ports.transport.send(member, IntroductionReply(message.id, self._state()))
 

@@ -1,26 +1,21 @@
-"""The incarnations of stores, as this node and its peers remember them (`node.peers.incarnations` has the rules).
+"""Records the incarnations of this store and of its peers, and acts on the verdicts of `incarnations`.
 
-A store trusts the markers beside its records, and votes on the ring, because it remembers what it has done. An older
-copy of it has forgotten some of that. The machine's memory may know (`base.ports.Witness`); if it is silent, the peers
-do: each remembers, durably, the latest incarnation that it has met of every other member. So a store that may be a copy
+A store may reuse its actor ids and vote on the ring only because it remembers what it has done. An older copy does not.
+Often the machine can tell (`base.ports.Witness`). If it cannot, the peers can, because each durably records the
+incarnations that it has met. A store that may be a copy therefore:
 
-- serves as soon as one peer is connected, as the transport refuses a copy that runs beside its original; or after
-  `PATIENCE_MS` without any peer;
-- trusts its markers when more than half of the others know of no later incarnation. A later incarnation that did so had
-  been noted by as many, so one of them would know. Until then each key that it writes gets a new actor;
-- votes when a majority, itself included, has known of no later incarnation for `SETTLED_MS`. Only the word of those
-  counts that were connected with it when its disk ends, as others may have been away while it went on; or that of all
-  voters.
+- serves once any peer is connected, or after `PATIENCE_MS` without one. The transport refuses a copy that runs beside
+  its original.
+- reuses its actor ids once more than half of the other members know of no later incarnation. A later incarnation that
+  had done so would be known to one of them. Until then, each key that it writes gets a new actor.
+- votes once a majority, including itself, has known of no later incarnation for `SETTLED_MS`. Only members that were
+  connected when its disk was last written count, unless all voters agree.
 
-If a peer does know of a later incarnation, the store was set back. It takes a new actor for each key that it writes
-next, its votes count as forgotten (`voter_recovery`), and its records for no read until they were compared with the
-others' (`bootstrap`).
+If a peer does know a later incarnation, the store is an older copy. It then takes new actors, treats its votes as lost,
+and bootstraps before it answers reads.
 
-Invariants: an incarnation is on the disk before it mints an epoch; the incarnation of a peer is written down before any
-of its messages is handled.
-
-Rejected: new actors for every key after every restart (clocks would grow with the restarts); holding all writes back
-until the peers have answered (a node that is alone after a restart must take writes with W=1).
+An incarnation is on disk before it uses an epoch, and a peer's incarnation is on disk before any of its messages is
+handled.
 """
 
 from __future__ import annotations
@@ -66,16 +61,18 @@ INCARNATIONS_KEY: Final = b"incarnations"
 PATIENCE_MS: Final = 5_000.0
 NEVER: Final = -1.0
 RECENT_MS: Final = 10_000.0
-"""At a clean stop all connections have ended a moment ago."""
+"""A member that disconnected less than this long ago still counts as connected, because a clean stop closes connections
+first."""
 RIVAL_TIMEOUT_MS: Final = 4_000.0
-"""The one that claims to be the same waits for so long in its handshake."""
+"""How long a connected member has to answer when a second process with its identity connects."""
 LOOK_INTERVAL_MS: Final = 5_000.0
 LOOKS_PER_SAVE: Final = 12
 GAP_MAX_MS: Final = 2_500.0
-"""By more than this no clock moves, and no timer is late, unless the process or its machine stood still."""
+"""A timer that is later than this, or a larger jump of the wall clock, means that the process or its machine was
+suspended."""
 assert LOOK_INTERVAL_MS + GAP_MAX_MS + PEER_SILENCE_TIMEOUT_MS < COEXISTENCE_MS
 SETTLED_MS: Final = 5_000.0
-"""Longer than it takes a copy to be refused by a peer of its original."""
+"""This exceeds the time that the original's peers need to refuse a copy."""
 
 
 ALIEN: Final = (
@@ -85,24 +82,24 @@ ALIEN: Final = (
 RESUMED: Final = "the machine was set back together with its memory: the node begins anew, and connects again"
 
 
-class _Book(msgspec.Struct, array_like=True):
-    """What is on the disk."""
+class _StoredIncarnations(msgspec.Struct, array_like=True):
+    """The stored record of incarnations."""
 
     incarnations: list[int]
-    """Of this store, ascending."""
+    """This store's incarnations, ascending."""
     met: dict[int, tuple[list[int], int, int, int]]
-    """Member → its latest incarnations, ascending; the frames that came from the last one; how long it was connected;
-    the first incarnation on its disk."""
+    """For each member: its latest incarnations (ascending), the frames received from the last one, the time connected
+    to it, and the first incarnation on its disk."""
     age_ms: int = -1
-    """Of the last incarnation of this store."""
+    """How long this store's latest incarnation had lasted when the record was saved."""
     recent: list[int] = []
-    """Members that were connected at that time, or just before."""
+    """The members that were connected when the record was saved, or shortly before."""
     disk: int = 0
     """The first incarnation of this store."""
 
 
 class _Known:
-    """A member's latest incarnations, as this process remembers them."""
+    """What this process remembers of another member's incarnations."""
 
     __slots__ = (
         "connected",
@@ -118,21 +115,22 @@ class _Known:
 
     def __init__(self, incarnations: list[int], frames: int = 0, lasted_ms: int = 0, disk: int = 0) -> None:
         self.incarnations = incarnations
-        """Ascending."""
+        """The member's latest incarnations, ascending."""
         self.disk = disk
-        """The first incarnation of its store."""
+        """The first incarnation on the member's disk."""
         self.frames = frames
-        """Those that came from the last one before this process began to count."""
+        """The frames received from its latest incarnation before `met_ms`."""
         self.received = 0
-        """How many had come from the member when this process met its last incarnation."""
+        """The transport's count of frames from the member at `met_ms`."""
         self.lasted_ms = lasted_ms
-        """Of all connections with the last incarnation that are over."""
+        """The total duration of all closed connections to its latest incarnation."""
         self.met_ms = self.joined_ms = self.left_ms = NEVER
-        """Monotonic: when this process met its last incarnation, and when they were last connected and disconnected."""
+        """The monotonic times at which this process met its latest incarnation, last connected to it, and last lost
+        it."""
         self.connected = False
 
     def lasted_until(self, now_ms: float) -> int:
-        """How long, in all, its last incarnation was connected."""
+        """Return the total time for which the member's latest incarnation has been connected."""
         return self.lasted_ms + (int(now_ms - self.joined_ms) if self.connected else 0)
 
     @property
@@ -141,7 +139,7 @@ class _Known:
 
 
 class Incarnations:
-    """This store's incarnations, and the latest known one of every peer."""
+    """Tracks this store's incarnations and the latest ones of each peer, and exchanges them in greetings."""
 
     def __init__(
         self,
@@ -161,45 +159,47 @@ class Incarnations:
         self._bootstrap = bootstrap
         self._on_failure = on_failure
         self._began_ms = self._watching_ms = ports.clock.monotonic_ms()
-        """When the present incarnation began, and since when this process has watched others without a gap."""
+        """When the current incarnation began, and since when this process has run without a stall."""
         self._clocks = (self._began_ms, ports.clock.wall_ms())
-        """At the last look."""
+        """The monotonic clock and the wall clock at the last check."""
         self._looks = 0
-        raw = load_whole(ports.engine, INCARNATIONS_KEY)  # Damaged, it counts as unknown: the peers know.
-        book = self._last = _Book([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_Book)
-        self._incarnations = [*book.incarnations, storage.epochs.born][-INCARNATIONS_MAX:]
-        self._disk = book.disk or self._incarnations[0]
-        self._known = {member: _Known(*met) for member, met in book.met.items()}
+        raw = load_whole(ports.engine, INCARNATIONS_KEY)  # If it is damaged, rely on what the peers remember.
+        stored = self._last = (
+            _StoredIncarnations([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_StoredIncarnations)
+        )
+        self._incarnations = [*stored.incarnations, storage.epochs.born][-INCARNATIONS_MAX:]
+        self._disk = stored.disk or self._incarnations[0]
+        self._known = {member: _Known(*met) for member, met in stored.met.items()}
         self.on_restarted: Callable[[], None] = lambda: None
-        """Called when a peer is in another incarnation than before: it has forgotten what it had only in its memory."""
+        """Called when a peer has a new incarnation, and has therefore lost whatever it kept only in memory."""
         self._attested: dict[int, bool] = {}
-        """Members that know of no later incarnation of this store."""
+        """For each member that has sent a greeting, whether it knows of no later incarnation of this store."""
         self._votes_attested = not view.other_numbers
-        """Enough of them to vote did, at the last look."""
-        self._recent = book.recent
+        """True if, at the last check, enough members knew of no later incarnation for this node to vote."""
+        self._recent = stored.recent
         self._save()
 
     @property
     def incarnation(self) -> int:
-        """The present one."""
+        """This store's current incarnation."""
         return self._incarnations[-1]
 
     def start(self) -> None:
-        """Begin to count, and to wait for peers if this store may be a copy."""
+        """Start the periodic checks, and wait for peers if this store may be a copy."""
         self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._look)
-        self._look_at_markers()
+        self._look_at_actors()
         self._look_at_votes()
         if self._rings.doubted:
             self._ports.scheduler.call_later(PATIENCE_MS, self._serve)
 
     def stop(self) -> None:
-        """Write down what has been counted."""
+        """Save the counts of frames and the durations."""
         self._note(always=True)
 
     # --- connections ---
 
     def greet(self, member: int) -> bytes:
-        """What to say to `member` when it connects."""
+        """Return the encoded greeting for `member`."""
         self._check_clocks()
         contacts = self._contacts()
         latest = sorted(contacts, key=lambda number: (number != member, contacts[number].last_ms))
@@ -212,8 +212,7 @@ class Incarnations:
         return encode_greeting(greeting)
 
     def on_greeting(self, member: int, incarnation: int, encoded: bytes) -> str:
-        """Judge what `member` says, in its `incarnation`. Returns why the connection is refused, or "". Raises
-        `PeerError`."""
+        """Judge the greeting of `member`, and act on it. Returns the reason to refuse it, or "". Raises `PeerError`."""
         greeting = decode_greeting(encoded)
         if not 0 <= incarnation <= EPOCH_MASK:
             raise PeerError(f"member {member} says that its store is in incarnation {incarnation}, which none can be")
@@ -234,11 +233,11 @@ class Incarnations:
         if verdict is Verdict.SET_BACK:
             self._set_back(member, greeting.met)
         self._attested[member] = verdict is Verdict.FINE
-        self._look_at_markers()
+        self._look_at_actors()
         return ""
 
     def ask(self, member: int, answered: Callable[[bool], None]) -> None:
-        """Does `member` answer? Another process claims to be the same."""
+        """Probe `member`, because a second process with its identity has connected."""
         ask(self._peers, [member], Probe, RIVAL_TIMEOUT_MS, lambda answers: answered(member in answers))
 
     def on_connected(self, member: int) -> None:
@@ -258,12 +257,13 @@ class Incarnations:
     # --- inside ---
 
     def _serve(self) -> None:
-        """Unless this store is known to have been set back: then `voter_recovery` says when."""
+        """Start serving if the store is merely in doubt. If it is known to be an older copy, voter recovery decides
+        when."""
         if self._rings.doubted:
             self._view.start_serving()
 
     def _meet(self, member: int, incarnation: int, disk: int) -> None:
-        """Remember that `member` is in this incarnation, on this disk."""
+        """Record that `member` is in this `incarnation`, on this `disk`."""
         known = self._known.get(member)
         if known is None or known.incarnation != incarnation:
             if known is not None:
@@ -275,14 +275,14 @@ class Incarnations:
             known.met_ms = known.left_ms = self._ports.clock.monotonic_ms()
             known.received = self._ports.transport.exchanged(member)[1]
 
-    def _look_at_markers(self) -> None:
-        """Trust them if more than half of the others know of no later incarnation."""
+    def _look_at_actors(self) -> None:
+        """Let the store reuse its actor ids if more than half of the other members know of no later incarnation."""
         others = self._view.other_numbers
         if 2 * sum(self._attested.get(number, False) for number in others) > len(others):
             self._storage.epochs.vouch()
 
     def _look_at_votes(self) -> None:
-        """Vote again if enough members have known of no later incarnation since the last look."""
+        """Let this node vote again if, in two checks in a row, enough members knew of no later incarnation."""
         if not self._rings.doubted:
             return
         voters = self._rings.chain.ring.voters
@@ -297,7 +297,7 @@ class Incarnations:
         self._ports.scheduler.call_later(SETTLED_MS, self._look_at_votes)
 
     def _set_back(self, member: int, met: list[int]) -> None:
-        """`member` has met a later incarnation of this store."""
+        """Handle the news from `member` that this store is an older copy: it has `met` a later incarnation."""
         self._ports.count("former_incarnations_found")
         log.warning(
             "%s has been connected with a later state of this store: it was set back to a copy or a snapshot. Nothing"
@@ -311,7 +311,8 @@ class Incarnations:
         self._save()
 
     def _begin_anew(self, member: int, met: list[int]) -> None:
-        """This process has done more in its present incarnation than it remembers, or has lived on after it."""
+        """Start a new incarnation without a restart, because `member` remembers more of this process than it does
+        itself."""
         self._ports.count("incarnations_begun_anew")
         log.warning(
             "%s remembers more of this process than the process itself: the machine was set back together with its"
@@ -324,7 +325,7 @@ class Incarnations:
         self._save()
 
     def _forget(self, met: list[int]) -> int:
-        """Trust nothing that this store remembers of itself. Returns the first epoch that it mints from now on."""
+        """Distrust this store's votes, actor ids and records. Returns the first epoch that it will use from now on."""
         self._attested.clear()
         self._last.age_ms = -1
         self._rings.forget()
@@ -353,17 +354,16 @@ class Incarnations:
         return known.frames + self._ports.transport.exchanged(member)[1] - known.received
 
     def _look(self) -> None:
-        """Now and then: note how the clocks stand, and what was counted."""
+        """Periodically check the clocks, and save the record."""
         self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._look)
         self._check_clocks()
         self._looks += 1
         self._note(always=self._looks % LOOKS_PER_SAVE == 0)
 
     def _check_clocks(self) -> None:
-        """How long others have been in contact is known only as long as this process has watched without a gap.
+        """Discard all contact times if this process was suspended or its clock has jumped.
 
-        After a stop, a suspended machine or a clock that was moved, a peer that has restarted meanwhile would look like
-        a second store beside the first.
+        Otherwise a peer that restarted during the gap would look like a second copy that ran beside the first.
         """
         monotonic_ms, wall_ms = self._ports.clock.monotonic_ms(), self._ports.clock.wall_ms()
         passed_ms, moved_ms = monotonic_ms - self._clocks[0], wall_ms - self._clocks[1]
@@ -379,7 +379,7 @@ class Incarnations:
                 self._meet(member, known.incarnation, known.disk)
 
     def _note(self, always: bool = False) -> None:
-        """Write down who is connected, if that has changed, or `always`."""
+        """Save the record if the set of recently connected members has changed, or if `always` is true."""
         now_ms = self._ports.clock.monotonic_ms()
         recent = [
             member
@@ -396,8 +396,8 @@ class Incarnations:
             member: (known.incarnations, self._frames(member, known), known.lasted_until(now_ms), known.disk)
             for member, known in self._known.items()
         }
-        book = _Book(self._incarnations, met, int(now_ms - self._began_ms), self._recent, self._disk)
+        stored = _StoredIncarnations(self._incarnations, met, int(now_ms - self._began_ms), self._recent, self._disk)
         try:
-            self._ports.engine.write([(Space.META, INCARNATIONS_KEY, sealed(msgspec.msgpack.encode(book)))])
+            self._ports.engine.write([(Space.META, INCARNATIONS_KEY, sealed(msgspec.msgpack.encode(stored)))])
         except StorageError as error:
             self._on_failure(error)

@@ -1,7 +1,7 @@
-"""When this node has lost contact with each member, for as long as writes from that time may still arrive.
+"""Remembers when this node lost contact with each member, for as long as writes from that time may still arrive.
 
-A member that is cut off goes on accepting writes. Hints and anti-entropy bring them here only while there is contact,
-so what counts is the time *in contact* since a loss, however often that is interrupted.
+A member that is cut off keeps accepting writes. Hints and anti-entropy can deliver them only while there is contact. So
+a loss expires after a total time *in contact*, however often that is interrupted.
 """
 
 from __future__ import annotations
@@ -10,23 +10,24 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 LOSSES_MAX: Final = 64
-"""Of one member. Beyond that, the two closest become one."""
+"""The most losses remembered for one member. Beyond that, the two closest are merged."""
 HANDOFF_MS_MIN: Final = 10_000
 
 
 class Loss(NamedTuple):
     first_ms: int
     last_ms: int
-    """Contact ended between these Unix milliseconds."""
+    """The loss happened between the Unix times `first_ms` and `last_ms`."""
     awaits_hints: bool
-    """Handoff is faster than writing. So it has ended once the member has been back for as long as it was away."""
+    """True if hints may still be on their way. Handoff is faster than writing, so it ends once the member has been back
+    for as long as it was away."""
 
 
 class _Entry(NamedTuple):
     first_ms: int
     last_ms: int
     absent: frozenset[int]
-    """The member, and the others that were out of contact. It may have taken hints for them."""
+    """The member itself, and all others that were out of contact then, for which it may hold hints."""
     monotonic_ms: float
     earlier_contact_ms: float
 
@@ -42,7 +43,8 @@ class _Member:
 
 
 class LostContacts:
-    """`now_ms` is monotonic. A loss is forgotten after `kept_ms` in contact."""
+    """The recent losses of contact with each member. Each is forgotten after `kept_ms` in contact. `now_ms` is
+    monotonic."""
 
     def __init__(self, kept_ms: int) -> None:
         self._kept_ms = kept_ms
@@ -64,11 +66,11 @@ class LostContacts:
             member.returned_ms = now_ms
 
     def forget(self, number: int) -> None:
-        """It is no member any more."""
+        """Discard the losses of a member that has left the cluster."""
         self._members.pop(number, None)
 
     def affecting(self, replicas: Collection[int], now_ms: float) -> list[Loss]:
-        """The losses after which one of these replicas may have accepted a write that has not arrived yet."""
+        """Return the losses during which one of `replicas` may have accepted a write that has not arrived here yet."""
         losses: list[Loss] = []
         for member in self._members.values():
             contact_ms = member.contact_ms(now_ms)

@@ -25,18 +25,18 @@ from quorate.node.tombstones.stamps import time_of
 
 
 class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What a node says of its own store when it introduces itself. New fields stand at the end, with defaults."""
+    """Describes a node's store in its introduction. New fields go at the end, with defaults."""
 
     empty: bool
-    """It holds no record and no hint at all."""
+    """True if the store holds no record and no hint."""
     stamps: Annotated[dict[Partition, tuple[Hash, Hash]], Meta(max_length=SLOTS)] = {}
-    """Partition → its collection stamps (`node.tombstones.stamps`)."""
+    """The stamps of tombstone collection for each partition (`node.tombstones.stamps`)."""
     keeps_hints_for: Numbers = []
-    """Members to which it has writes to hand over."""
+    """The members for which the node holds hints."""
     ring_version: Count = 0
-    """Of the ring that it goes by."""
+    """The version of the ring that the node uses."""
     wall_ms: Count = 0
-    """Its clock. Quorate 0.10 ignores it, and sends none."""
+    """The node's wall clock. Quorate 0.10 ignores this field, and does not send it."""
 
     def check(self, checks: Checks) -> None:
         checks.partitions(self.stamps)
@@ -54,7 +54,7 @@ class IntroductionReply(PeerMessage, frozen=True, tag=49):
 
 
 class Introduction(PeerMessage, frozen=True, tag=48):
-    """The first question on every connection, in each direction; see `node.peers.introductions`."""
+    """The first request on every connection, in each direction (`introductions`)."""
 
     id: Count
     state: StoreState
@@ -66,16 +66,16 @@ class Introduction(PeerMessage, frozen=True, tag=48):
 
 
 class Published(PeerMessage, frozen=True, tag=52):
-    """Hand `message` to the subscribers of `channel`. Not repeated, and not answered."""
+    """Delivers `message` to the receiver's subscribers of `channel`. It is neither acknowledged nor repeated."""
 
     channel: KeyPart
     message: Body
     sharded: bool
-    """The channel is one of SSUBSCRIBE."""
+    """True for a sharded channel (SSUBSCRIBE)."""
 
     def weigh(self) -> int:
         return LIGHT_BYTES + len(self.message)
 
 
 class Stopping(PeerMessage, frozen=True, tag=62):
-    """The sender is about to close its connections: send it no new requests."""
+    """Announces that the sender is shutting down, and should get no new requests."""

@@ -1,13 +1,12 @@
-"""Newcomers: connected peers that this node's ring does not have, and that say they are members of a newer one.
+"""Restricts *newcomers*: connected peers that are not in this node's ring, and say that they belong to a newer one.
 
-They have proved the membership key (`node.membership.secrets`). So could every node that ever was a member, and whoever
-has read its disk. So a newcomer reads and changes nothing until this node's ring has it. A request that names a newer
-ring waits for that (`node.membership.current_ring`), any other is dropped.
+A newcomer has proved the membership key, but so could any former member, or anyone who has read a member's disk. So it
+can read and write nothing until this node's ring contains it. Its requests are parked if they name a newer ring, and
+dropped otherwise.
 
-The ring that it brings, and what it says of its store, is believed only if this node cannot find out by itself. With a
-majority of the voters that it knows in reach, it can: one of them has accepted what was decided, and has it, or
-completes the vote. Without, it may have been away for so long that only newcomers are left, or was set back to a time
-when it was alone.
+A ring that a newcomer brings is believed only if this node cannot reach a majority of the voters that it knows. Any
+such majority knows the newer ring itself. Without one, the node may have been away so long that only newcomers are
+left.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _RING_NEWS: Final = (
     consensus.Refusal,
     consensus.RecoveryAnswer,
 )
-"""What can bring a ring."""
+"""The messages that can carry a ring."""
 _HARMLESS: Final = (
     consensus.RingAsk,
     consensus.RecoveryQuestion,
@@ -46,16 +45,16 @@ _HARMLESS: Final = (
 
 
 class Newcomers:
-    """Of one node."""
+    """Filters the messages of peers that are not in this node's ring yet."""
 
     def __init__(self, ports: Ports, rings: CurrentRing, dispatch: Dispatch, introduce: Callable[[int], None]) -> None:
-        """`introduce(member)` begins to use a member."""
+        """`introduce(member)` starts the introduction to a peer that has become a member."""
         self._introduce = introduce
         self._ports = ports
         self._rings = rings
         self._dispatch = dispatch
         self._introductions: dict[int, tuple[PeerMessage, float]] = {}
-        """The latest of each."""
+        """Each newcomer's latest introduction, with its age, held back until it becomes a member."""
         dispatch.refuses_newcomer = self._refuses
 
     def on_connected(self, member: int) -> None:
@@ -68,7 +67,7 @@ class Newcomers:
         self._introductions.pop(member, None)
 
     def on_member(self, member: int) -> None:
-        """The ring has it now."""
+        """Lift the restrictions on a connected peer that the ring now contains."""
         self._dispatch.newcomers.pop(member, None)
         introduction = self._introductions.pop(member, None)
         if introduction is not None:
@@ -76,7 +75,7 @@ class Newcomers:
         self._introduce(member)
 
     def on_ring(self) -> None:
-        """A newcomer may have joined and left in rings that this node has skipped. It still has to hand over."""
+        """Lift the restrictions on newcomers that have already left again, because they may have data to hand over."""
         for gone in self._rings.view.ring.departed:
             self._dispatch.newcomers.pop(gone.number, None)
             self._introductions.pop(gone.number, None)
@@ -98,9 +97,9 @@ class Newcomers:
         return True
 
     def _can_find_out(self) -> bool:
-        """Are so many voters in reach that what they decided must be known to one of them?
+        """True if a majority of the voters is reachable, so that one of them must know of any newer ring.
 
-        A node that is alone in its ring has only its own word, and its store may be an older copy.
+        A node that is alone in its ring cannot rely on itself, because its store may be an older copy.
         """
         chain, connected = self._rings.chain, self._ports.transport.connected
         voters = chain.ring.voters

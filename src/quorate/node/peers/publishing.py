@@ -1,10 +1,10 @@
-"""Published messages on their way between nodes: to all others, best effort, as in Redis Cluster.
+"""Forwards pub/sub messages to all other nodes, best effort, as Redis Cluster does.
 
-A message goes out once, and is lost for nodes that cannot be reached. A node that takes messages in too slowly misses
-some, before they hold up the writes for it: they share a connection.
+Each message is sent once, so unreachable nodes miss it. Messages for a slow node are dropped before they can delay the
+writes that share its connection.
 
-Rejected: to send a message only to nodes that have subscribers. Clients subscribe at whatever node they are connected
-to, so soon all nodes have some; and a client whose SUBSCRIBE was answered would miss messages until the others know.
+Messages go to every node, with or without subscribers. Otherwise a client would miss messages between the reply to its
+SUBSCRIBE and the moment when the other nodes learn of it.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from quorate.node.membership.view import NodeView
 from quorate.node.peers.messages import Published
 
 Deliver = Callable[[bytes, bytes, bool], None]
-"""deliver(channel, message, sharded)"""
+"""Called with a published message's channel, its payload, and whether the channel is sharded."""
 
 
 class Publishing:
-    """Of one node."""
+    """Sends this node's published messages to its peers, and receives theirs."""
 
     def __init__(self, ports: Ports, view: NodeView, dispatch: Dispatch) -> None:
         self._ports: Final = ports
@@ -42,7 +42,7 @@ class Publishing:
                 self._ports.count("published_messages_dropped")
 
     def receive(self, deliver: Deliver) -> None:
-        """From now on, call `deliver` with what others publish."""
+        """Set the function that receives the messages published on other nodes."""
         self._deliver = deliver
 
     def _on_published(self, member: int, message: Published, age_ms: float) -> None:

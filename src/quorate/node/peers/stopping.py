@@ -1,7 +1,8 @@
-"""A node that stops in order finishes the writes that other nodes have forwarded to it.
+"""Lets a node that shuts down finish the writes that other nodes have forwarded to it.
 
-In an always-writable bucket, a forwarded write without a reply has an unknown outcome and cannot be repeated. So the
-node first has its peers turn to other replicas. A peer's answer to the probe that follows comes after its last forward.
+A forwarded write without a reply has an unknown outcome, and cannot safely be repeated. So the node first tells its
+peers to use other replicas, and then probes them. A peer's answer to the probe arrives after its last forwarded
+request.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import Stopping
 
 PATIENCE_MS: Final = 500
-"""For each step: the peers' answers, and the requests in flight."""
+"""How long to wait for the peers' answers, and then again for the requests in flight."""
 LOOK_INTERVAL_MS: Final = 2
 AVOIDED_MS: Final = 5_000
-"""A peer that is still connected after this time has not stopped."""
+"""A peer that is still connected this long after announcing its stop is used again."""
 
 
 class OrderlyStop:
-    """Both sides, for one node."""
+    """Announces this node's shutdown to its peers, and avoids peers that announce theirs."""
 
     def __init__(
         self,
@@ -38,7 +39,7 @@ class OrderlyStop:
         introductions: Introductions,
         has_moves: Callable[[], bool],
     ) -> None:
-        """`has_moves()`: a RENAME or SMOVE has yet to release its claim here."""
+        """`has_moves()` returns whether a RENAME or SMOVE still holds a lock on this node."""
         self._has_moves = has_moves
         self._introductions = introductions
         self._ports = ports
@@ -48,7 +49,7 @@ class OrderlyStop:
         peers.dispatch.register({Stopping: self._on_stopping})
 
     def announce(self, done: Callable[[None], None]) -> None:
-        """Call `done` when the connections to the peers may be closed."""
+        """Tell the peers that this node is stopping, and call `done` when their connections may be closed."""
         run(self._announce(), done)
 
     async def _announce(self) -> None:
@@ -62,7 +63,7 @@ class OrderlyStop:
             await pause(self._ports, LOOK_INTERVAL_MS)
 
     def _on_stopping(self, member: int, message: Stopping, age_ms: float) -> None:
-        """New requests avoid `member` until it connects again. Those in flight still wait for its replies."""
+        """Send no new requests to `member` until it reconnects. Requests in flight still wait for its replies."""
         if self._peers.connected(member):
             self._peers.on_disconnected(member, self._ports.clock.monotonic_ms())
             self._ports.scheduler.call_later(AVOIDED_MS, lambda: self._use_again(member))

@@ -54,8 +54,7 @@ class UserChanges:
 
     async def _decided(self, change: Callable[[Mapping[str, User]], dict[str, User]]) -> Admin | Failure:
         def changed(present: ClusterMetadata) -> ClusterMetadata:
-            ring = replace(present.ring, version=present.ring.version + 1)
-            return replace(present, ring=ring, users=change(present.users))
+            return replace(present.next_version(), users=change(present.users))
 
         try:
             # Reject an invalid change immediately, even if no majority is reachable.

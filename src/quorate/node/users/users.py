@@ -166,7 +166,7 @@ def users_document(users: Users) -> dict[str, Any]:
 def _check_name(name: str) -> None:
     if name == DEFAULT_USER:
         raise CallerError("the user 'default' always has every right; its password is in the nodes' configuration")
-    if not 1 <= len(name) <= NAME_LENGTH_MAX or not all(mark.isalnum() or mark in "._-@" for mark in name):
+    if not 1 <= len(name) <= NAME_LENGTH_MAX or not all(one.isalnum() or one in "._-@" for one in name):
         raise CallerError(f"a user's name has 1 to {NAME_LENGTH_MAX} letters, digits, and any of . _ - @")
 
 

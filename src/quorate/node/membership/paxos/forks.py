@@ -20,7 +20,7 @@ from msgspec.structs import asdict, replace
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
-from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.membership.current_ring import CurrentRing
@@ -108,9 +108,8 @@ class RingForks:
         """Merge the bucket epochs of `theirs`, because nodes may already have dropped or written data under them."""
 
         def merged(present: ClusterMetadata) -> ClusterMetadata:
-            ring = replace(present.ring, version=present.ring.version + 1)
-            table = present.bucket_epochs.merged(theirs.bucket_epochs, ring.version)
-            return replace(present, ring=ring, used_bucket_epochs=table)
+            table = present.bucket_epochs.merged(theirs.bucket_epochs, present.ring.version + 1)
+            return replace(present.next_version(), used_bucket_epochs=table)
 
         present = self._view.metadata
         try:
@@ -129,7 +128,7 @@ def lost_settings(present: BucketTable, other: BucketTable) -> dict[bytes, dict[
     """Return the settings that `other` has and `present` lacks, as text by bucket and property. Logs contradictions."""
     lost: dict[bytes, dict[str, str]] = {}
     for bucket, settings in {DEFAULTS: other.defaults, **other.buckets}.items():
-        ours = asdict(present.defaults if bucket == DEFAULTS else present.buckets.get(bucket, NOTHING_SET))
+        ours = asdict(present.settings(bucket))
         for name, value in asdict(settings).items():
             if value is None or value == ours[name]:
                 continue
@@ -145,6 +144,6 @@ def _next_after(other: RingValue) -> Change:
     def change(present: ClusterMetadata) -> ClusterMetadata:
         if present.ring.version > other.version:
             raise CallerError("the fork has ended")
-        return replace(present, ring=replace(present.ring, version=present.ring.version + 1))
+        return present.next_version()
 
     return change

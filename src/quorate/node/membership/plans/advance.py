@@ -1,90 +1,56 @@
-"""When the next stage of a plan may be decided, and why no acknowledged write is missed by a read of R+W>N.
+"""Decides when a plan may enter its next stage, and proves that this loses no acknowledged write.
 
-What is proven: a read with R that succeeds sees every write that was acknowledged with W before the read began, if
-both count only homes (strict, or all homes in reach) and R + W is above the number of replicas; whichever versions of
-the ring the two coordinators go by, the newest or any older one. And, for any W: no acknowledged write is on none but
-nodes that have dropped it.
+**Claim.** If R + W > N and only replicas count (no fallbacks), a successful read sees every write that was acknowledged
+before it began, whichever ring versions the two coordinators use. For any W, some replica always keeps each
+acknowledged write.
 
-What it rests on. O and A are the replicas of a partition before and after; o and a, how many they are; versions of the
-ring are s (steady, O), 1 (READ_OLD), 2 (READ_NEW), 3 (steady, A). CONNECT, between s and 1, is served like s,
-and below it counts as s.
+O and A are a partition's replicas before and after the plan, and o and a their numbers. The ring versions are s (steady
+on O, including CONNECT), 1 (READ_OLD), 2 (READ_NEW) and 3 (steady on A). The proof assumes:
 
-  F  *Fencing*: a replica carries out a request of version v only while it goes by v itself. It refuses one of an older
-     version (`STALE_RING`), and takes over a newer ring, durably, before it does what is asked under it. Its version
-     never goes back. This holds for the coordinator's own copy as well.
-  T  A write is acknowledged by the rule of its coordinator's version: W of each side (`joint.py`).
-  P  a ≥ o, for every n that stays as it is: plans that leave fewer replicas are refused (`plan.py`).
-  S  *Filling*: a newcomer, in A and not in O, counts a comparison with a replica of O only if both went by version 1
-     (or later) when it began; after it, the newcomer has all that the other held then. A replica that is being filled
-     itself, after its disk was lost, is no source.
-  D  A node drops what it holds of a partition only when it has taken over a steady ring that does not place it there.
+    F  A replica executes a request only under the request's ring version, stores a newer ring before using it,
+       and never returns to an older one. This includes the coordinator's own copy.
+    T  A write needs W acknowledgements from each side of its coordinator's ring (`joint`).
+    P  a ≥ o, unless the plan changes n itself. Other plans are refused (`plan`).
+    S  A new replica counts a comparison with a source only if both used version 1 or later when it began. It then
+       has all that the source held. A replica that is itself recovering from a lost disk is no source.
+    D  A node drops a partition only under a steady ring that does not place it there.
 
-The rule. Version 2 may be decided when each newcomer is filled from o − W + 1 of O. Version 3 may be decided when
-o − R + 1 of O have confirmed version 2 (or later). In both, for every R and W in use, and every partition.
+**Rule.** Version 2 may be decided when each new replica has bootstrapped from o − W + 1 of O. Version 3 may be decided
+when o − R + 1 of O have confirmed version 2. Both must hold for every partition, and for every R and W in use.
 
-Why it is enough, by the version of the write and that of the read:
+**Proof**, by the version of the write → the version of the read:
 
-  same                        W and R of the same side meet.
-  write older, s → 1          the sides that were written and are read are both O: they meet in a node that took the
-                              write, before the read began, and still has it (D).
-  1 → 2, 1 → 3, 2 → 3         both have A in common: likewise.
-  s → 2, s → 3                The write has W nodes X of O, each of which took it before it went by 1 (F). The o−W+1
-                              sources of a newcomer meet X in a node that went by 1 when it was compared (S): so each
-                              newcomer has it. X ∩ A still has it, too. X lacks at most |O∖A| of them, so at least
-                              W − |O∖A| + |A∖O| = W + a − o nodes of A have it, and at most o − W have not; a read asks
-                              R > N − W ≥ o − W of A, and meets one that has. This also bars a write from being
-                              acknowledged by s later: its W nodes would have to be ones that go by s still, and only
-                              W − 1 are left.
-  write newer, 1 → s, 2 → s,  the write has W of O at the newer version, acknowledged before the read began. R of O
-  2 → 1                       that still go by the older one do not exist (F).
-  3 → s, 3 → 1                The write has nobody in O∖A. But version 3 was decided, so o−R+1 of O go by 2 or later,
-                              and only R − 1 are left who would answer a read of s or 1.
-  3 → 2                       A in common.
-  several plans               By induction. After a plan, at least W of A (a ≥ o, by P) have each write of before; so
-                              A takes the place of O, and those holders the place of X. Readers of older plans stay
-                              barred, since versions do not go back.
-  abort, 1 → s'               every write of 1 has W of O; s' reads O. Needs nothing. A newcomer may drop what it got.
+    equal; s → 1          Write and read quorums of the same side intersect, in a node that still has the write (D).
+    1 → 2; 1, 2 → 3       Likewise, in A.
+    3 → 2                 Likewise, in A.
+    s → 2, 3              W nodes X of O took the write before they used 1 (F). Each new replica's o − W + 1 sources
+                          intersect X, so it has the write (S). X ∩ A has it too. So at most o − W nodes of A lack it,
+                          and R > o − W. Nor can a later write succeed under s: at most W − 1 of O still use s.
+    1, 2 → s; 2 → 1       W of O use the newer version, so fewer than R can answer under the older one (F).
+    3 → s, 1              o − R + 1 of O use 2 or later, so at most R − 1 can answer.
+    after an abort        Every write under 1 reached W of O.
+    several plans         After a plan, at least W of A hold each earlier write (P), so A takes the place of O.
 
-It is not more than enough: with one source or one confirmation less, a schedule exists that loses a write or misses
-one. The tests find them.
+The rule is tight: with one source or one confirmation fewer, the tests find a schedule that misses a write.
 
-*Buckets whose n, r or w the plan changes*. The side before goes by the old ones, N, R and W, the
-side after by the new ones, n, r and w: a write needs W of O and w of A, a read R of O or r of A. What rests on a ≥ o
-above, or on a W that stays the same, does not hold for them: n may shrink, and where W was 1, an old write may be on a
-single replica that r = 2 others do not meet. So not only newcomers are filled but every replica of A, from o − W + 1 of
-O, of which it may be one itself; and version 2 may be decided when at least k = max(a − r + 1, w) of A are filled.
+**If the plan changes N, R, W to n, r, w**, a write needs W of O and w of A, and a read R of O or r of A. P may fail, so
+*every* replica of A bootstraps from o − W + 1 of O, counting itself. Version 2 needs k = max(a − r + 1, w) of them to
+have finished. Then fewer than r of A lack an old write, which covers s → 2, 3, and at least w hold it, which covers
+several plans. The other cases are unchanged. Beyond k, the plan waits for reachable members and for joining ones.
 
-  s → 2, s → 3                The sources of a filled replica meet X in a node that went by 1: so it has the write. At
-                              most a − k < r of A may lack it, and a read asks r.
-  1, 2, 3 → 2, 3              The write has w of A.
-  s, 1, 2 → s, 1              The write has W of O.
-  3 → s, 3 → 1                As above, by the old R.
-  several plans               k ≥ w of A have each write of before, and w of A each later one: they take the place of X.
+**A region that becomes a bucket's first** bootstraps from the previous first region, as A does from O. It already
+stores the bucket, so the plan does not wait for an unreachable member once a majority of A has finished.
 
-Members that are not down are waited for beyond k, and newcomers always, since until then the plan can be aborted. A
-member that is down holds up no change of properties, as long as k others are there.
+**Lost members.** A member that the operator has declared stopped answers no reads, so it counts as having confirmed. It
+is no source, and neither is a replica that has lost its disk; writes that only such nodes held are lost. With f of
+them, a write is still on W − f of the other o − f, so min(o − W + 1, o − f) sources suffice. The same rule rebuilds a
+replica after the loss of its own disk (`dynamo.repair.bootstrap`).
 
-*A region that becomes the first* (`Transition.fills_next_first`) is filled from the one that was, as A from O. It keeps
-the bucket already, so a member that is down is not waited for if a majority of A is filled.
+A member that is merely unreachable exempts nobody from the rule. Beyond the rule, a new replica also compares itself
+with every reachable replica of O, which saves writes that used a lower W than the bucket's.
 
-A member of O that has *stopped* for good (the operator's word, not an opinion) answers no read, so it counts as one
-that has confirmed. It is no source: what only stopped nodes have is lost, and the rule becomes min(o − W + 1, all that
-live), which is the same unless W ≤ the number of stopped ones. A replica whose copy was lost, and which is being
-filled, is no source either, and what only such replicas had is lost as well. With f copies lost a write is still on W −
-f of the o − f others, and o − W + 1 of these, or all, meet it.
-
-The same rule fills a replica whose own copy was lost (`dynamo.repair.bootstrap`): that copy is one of the f.
-
-Down, which is an opinion, frees nobody. But beyond the rule a newcomer is compared with every replica of O that is not
-down, which costs little, and saves what was written with a smaller W than the bucket's, or reached a node only later.
-
-What this asks of others: confirmations are durable (a node whose disk was wiped must learn the newest ring from a
-majority before it answers anything); n, r and w of a bucket change by a plan and never while another is under way; what
-hints hold for a member that goes is handed to the replicas that come.
-
-Rejected: to wait for every member (one dead node would stop every plan for ever); to wait for readers of
-s before version 2 (1 → s and 2 → s need nothing, so it would only cost time); for changed properties, to fill only who
-needs it (which of them do depends on all six numbers, and comparing equal replicas costs next to nothing).
+The proof also requires that a node with a wiped disk learns the newest ring before it answers, that n, r and w change
+only by a plan, and that hints for a leaving member are delivered to the new replicas.
 """
 
 from __future__ import annotations
@@ -102,19 +68,19 @@ from quorate.node.membership.joint import Change, JointPlacements
 
 
 class Waiting(msgspec.Struct, frozen=True):
-    """What the next stage waits for, as `transfers` shows it."""
+    """What the next stage of a plan is waiting for, as `quorate transfers` shows it."""
 
-    what: Literal["connection", "filling", "confirmation", "remedy"]
+    what: Literal["connection", "transfer", "confirmation", "remedy"]
     members: tuple[int, ...]
-    """Connection and filling: all of them must connect, or be filled. Confirmation: those who have not confirmed;
-    `missing` of them would do, as far as the partitions have them in common."""
+    """The members that are waited for. For a confirmation, `missing` of them can be enough; otherwise all are
+    needed."""
     missing: int
-    """Members that are missing in the partition that lacks the most."""
+    """The number of members that the worst-off partition still needs."""
     partitions: int
-    """Partitions that are held up."""
+    """The number of partitions that are held up."""
 
     def text(self, names: Mapping[int, str]) -> str:
-        """For a person: `names` maps numbers to names."""
+        """Return a sentence for the operator. `names` maps member numbers to names."""
         who = ", ".join(names.get(number, f"member {number}") for number in self.members)
         if self.what == "connection":
             return f"{who} must connect first; until then reads and writes go on as before"
@@ -122,7 +88,7 @@ class Waiting(msgspec.Struct, frozen=True):
             return f"{who} started with empty disks, and transactions could be half-applied. See `quorate status`"
         waiting = "1 partition waits" if self.partitions == 1 else f"{self.partitions} partitions wait"
         several = self.missing > 1
-        if self.what == "filling":
+        if self.what == "transfer":
             return f"{waiting} until {who} {'hold' if several else 'holds'} all that the replicas before hold"
         any_of = "" if self.missing == len(self.members) else f"{self.missing} of "
         return f"{waiting} until {any_of}{who} {'confirm' if several else 'confirms'} the ring"
@@ -135,17 +101,16 @@ def may_advance(
     quorums: Sequence[Quorum],
     down: Collection[int] = (),
 ) -> Waiting | None:
-    """What `next_stage` of this ring still waits for; None if it may be decided now.
+    """Return what the next stage is waiting for, or None if it may be decided now.
 
-    `confirmed` is the ring version that each member has taken over durably, `filled` the `began` of the plan that it
-    last said it is filled for. Both only grow, so what gossip brought earlier errs to the safe side. `quorums` are all
-    that are in use, every bucket's and the cluster's defaults. `down`, an opinion, only matters for newcomers that
-    are to connect, and where the plan changes a bucket's properties: see the module's text.
+    `confirmed` is the ring version that each member has stored. `filled` is the `Transition.began` of the latest plan
+    for which each has bootstrapped. Both only grow, so outdated values err on the safe side. `quorums` are those of all
+    buckets. `down` are the members that this node cannot reach.
     """
     transition = placements.transition
     assert transition is not None, "a steady ring has no next stage"
     if transition.stage == Stage.CONNECT:
-        # Not for the proof: from the next stage on, writes may need them.
+        # The proof does not need this wait, but writes may need the new members from the next stage on.
         away = [
             number for number in transition.joining if number in down or confirmed.get(number, 0) < transition.since
         ]
@@ -161,14 +126,14 @@ def may_advance(
         unfilled.update(dict.fromkeys(missing, True))
         partitions += count if missing else 0
     if unfilled:
-        return Waiting("filling", tuple(sorted(unfilled)), len(unfilled), partitions)
+        return Waiting("transfer", tuple(sorted(unfilled)), len(unfilled), partitions)
     return _unconfirmed(placements, confirmed, quorums)
 
 
 def readers_away(placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]) -> Waiting | None:
-    """Those of `down` without whose confirmations READ_NEW, the next stage, would not end.
+    """Return the unreachable members without which the stage READ_NEW could not end, if there are any.
 
-    It is better not to begin it then: until it begins, the plan can be taken back.
+    That stage should then not begin, because a plan can only be aborted before it.
     """
     transition = placements.transition
     assert transition is not None
@@ -185,7 +150,7 @@ def readers_away(placements: JointPlacements, down: Collection[int], quorums: Se
 
 
 def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]) -> list[int]:
-    """Those of `down` without which the plan cannot pass its stages, even if every other member does its part."""
+    """Return the members among `down` without which the plan cannot finish, even if all others do their part."""
     transition = placements.transition
     assert transition is not None, "a steady ring waits for nobody"
     needed: dict[int, bool] = {}
@@ -204,7 +169,8 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
 
 
 def _concerned(placements: JointPlacements, quorums: Sequence[Quorum]) -> Iterable[tuple[Change, int, list[Quorum]]]:
-    """(replicas before and after, partitions with them, quorums for which the plan changes anything there)."""
+    """Yield (replicas before and after, number of such partitions, quorums) for each placement that the plan
+    affects."""
     for scheme in dict.fromkeys(quorum.scheme for quorum in quorums):
         alike = [quorum for quorum in quorums if quorum.scheme == scheme]
         changed = [quorum for quorum in alike if quorum.former is not None]
@@ -215,8 +181,11 @@ def _concerned(placements: JointPlacements, quorums: Sequence[Quorum]) -> Iterab
 def _awaited(
     placements: JointPlacements, pair: Change, whole: Collection[int], spared: Collection[int], alike: Sequence[Quorum]
 ) -> list[int]:
-    """As `_unfilled`. The next first region needs only a majority, because every command that takes reads one."""
-    if not placements.moves_only_turns(alike[0].scheme, pair):
+    """Return the replicas after the plan whose bootstrap must still be awaited.
+
+    A region that becomes the first needs only a majority, because every pop and move reads a majority.
+    """
+    if not placements.moves_only_leases(alike[0].scheme, pair):
         return _unfilled(pair, whole, spared, alike)
     missing = [number for number in pair[1] if number not in whole]
     has_majority = len(pair[1]) - len(missing) >= majority(len(pair[1]))
@@ -224,7 +193,7 @@ def _awaited(
 
 
 def _unfilled(pair: Change, whole: Collection[int], spared: Collection[int], quorums: Sequence[Quorum]) -> list[int]:
-    """Those of the side after that must be filled and are not."""
+    """Return the replicas after the plan that must bootstrap and have not. `spared` ones are needed only to reach k."""
     before, after = pair
     newcomers = [number for number in after if number not in before and number not in whole]
     changed = [quorum for quorum in quorums if quorum.former is not None]
@@ -240,7 +209,7 @@ def _unfilled(pair: Change, whole: Collection[int], spared: Collection[int], quo
 def _unconfirmed(
     placements: JointPlacements, confirmed: Mapping[int, int], quorums: Sequence[Quorum]
 ) -> Waiting | None:
-    """The confirmations of this stage that are missing, if any."""
+    """Return the confirmations of the current stage that are still needed, or None."""
     waited_for: dict[int, bool] = {}
     partitions = worst = 0
     for pair, count, concerned in _concerned(placements, quorums):
@@ -253,14 +222,14 @@ def _unconfirmed(
 
 
 def _readers_max(quorums: Sequence[Quorum]) -> int:
-    """How many replicas of the side before may lag behind without making a read that could miss a write."""
+    """Return how many old replicas may lag behind without being enough for a read that could miss a write."""
     return min((quorum.before.r for quorum in quorums if quorum.before.overlaps), default=REPLICAS_MAX + 1) - 1
 
 
 def _lagging(
     placements: JointPlacements, change: Change, confirmed: Mapping[int, int], quorums: Sequence[Quorum]
 ) -> tuple[list[int], int]:
-    """(replicas before that have not confirmed this stage, how many of them are missing) for one set of replicas."""
+    """Return the old replicas that have not confirmed the current stage, and how many more confirmations are needed."""
     transition = placements.transition
     assert transition is not None
     before = change[0]

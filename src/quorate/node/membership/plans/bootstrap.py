@@ -1,18 +1,13 @@
-"""Filling for a plan: a replica gets all that it is to hold, before it is read (`node.membership.plans.advance`, rules
-S and P).
+"""Tracks the bootstrap of this node's new replicas during a plan (rule S in `advance`).
 
-While a plan stands at READ_OLD, each of this node's placements in which it is new, or whose n, r or w change, is
-compared with the replicas before, by the same exchanges that heal replicas (`exchange`): so copying is resumable and
-exact by nature, and a partition that was compared before a crash costs one root after it. A comparison counts if both
-sides went by the plan's ring, or a later one, when it began. When enough sources were compared for every placement, and
-for a new one all that can be reached, this node says so to the other members (`Standing`).
+In the stage READ_OLD, each partition that this node gains, or whose n, r or w changes, is compared with its old
+replicas. This uses ordinary anti-entropy, so it is exact, and resumes cheaply after a crash. A comparison counts only
+if both sides used the plan's ring when it began. When every partition has had enough sources, the node records that
+durably and reports it.
 
-What comes from another region is copied over the long line once: the first newcomer of a placement takes it from there,
-and the others in its region from that one, unless it gives them nothing for `FIRST_AWAITED_MS`. Then they, too, are
-compared with the replicas before, which finds little.
-
-The promise is durable (a node that restarts still holds what it held) and is bound to the plan by the ring that began
-it. A wiped store has lost it with the rest.
+Data from another region crosses the long link only once. The first new replica fetches it, and the others in its region
+fetch it from that one, unless it delivers nothing for `FIRST_AWAITED_MS`. Afterwards they are compared with the old
+replicas too, which finds few differences.
 """
 
 from __future__ import annotations
@@ -43,16 +38,16 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 500.0
 FIRST_AWAITED_MS: Final = 30_000.0
-"""It may be cut off from the region that has the data."""
+"""How long to wait for the region's first new replica, which may be cut off from the region that has the data."""
 ROWS_MAX: Final = 64
-"""Rows of a report: groups of partitions that wait for the same members."""
+"""The most rows in a report. Each row is a group of partitions that wait for the same members."""
 
 Part = tuple[Scheme, int]
-"""(scheme, partition)"""
+"""A scheme and a partition."""
 
 
 class PlanBootstrap:
-    """What this node still has to be given for the plan under way."""
+    """The partitions that this node must still fetch or compare for the current plan."""
 
     def __init__(
         self,
@@ -65,7 +60,8 @@ class PlanBootstrap:
         bootstrap: Bootstrap,
         on_filled: Callable[[RingRank], None],
     ) -> None:
-        """`on_filled(rank)`: everything that the plan begun by the ring of this rank needs is here, durably."""
+        """`on_filled(rank)` is called once the bootstrap is complete and durable. `rank` identifies the ring that began
+        the plan."""
         self._ports = ports
         self._read_only_mode = read_only_mode
         self._view = view
@@ -75,25 +71,25 @@ class PlanBootstrap:
         self._bootstrap = bootstrap
         self._on_filled = on_filled
         self._rank: RingRank = NOTHING_FILLED
-        """Of the ring that began the plan under way."""
+        """The rank of the ring that began the current plan."""
         self.total = 0
         self.waiting: dict[Part, dict[int, bool]] = {}
-        """Placement that this node is to be filled for → the members that it was compared with: were their copies
-        whole?"""
+        """For each unfinished partition, the members that it has been compared with, and whether each had a complete
+        copy."""
         self._compared: dict[Part, bool] = {}
-        """Placements that were compared in this turn of the loop."""
+        """The partitions that were compared in this iteration of the event loop."""
         self._concerned = False
-        """Does the plan under way ask anything of this node?"""
+        """True if the current plan requires anything of this node."""
         self.urgent = False
-        """There is something to be had from a replica that can be reached: then exchanges follow each other at once."""
+        """True if a reachable replica has data for this node. Anti-entropy then runs without pauses."""
         self._began_ms = 0.0
         self._given_ms = 0.0
-        """When this node last got the whole of a placement from anybody."""
+        """When this node last received a complete partition."""
         self._waits_for_first = True
         self._converted: RingRank = NOTHING_FILLED
-        """Of the last plan for which this node has done its part of a conversion."""
+        """The rank of the latest plan for which this node has finished its part of a conversion."""
         self._noted = False
-        """That all of it is here: noted, or about to be."""
+        """True once the completion is recorded, or is being recorded."""
         self._began_records = self._began_bytes = 0
         self.filled = self._load()
 
@@ -104,16 +100,17 @@ class PlanBootstrap:
         self._tick()
 
     def wanted_of(self, peer: int) -> dict[Part, bool]:
-        """The placements for which this node has yet to be compared with `peer`."""
+        """Return the partitions that this node should now compare with `peer`."""
         joint = self._view.joint
         return {
             (scheme, partition): True
             for (scheme, partition), compared in self.waiting.items()
-            if not compared.get(peer) and self._is_turn_of(peer, joint.of(partition, scheme), compared)
+            if not compared.get(peer) and self._is_due(peer, joint.of(partition, scheme), compared)
         }
 
-    def _is_turn_of(self, peer: int, placed: JointPlacement, compared: Mapping[int, bool]) -> bool:
-        """Is a placement, which was `compared` with others, to be compared with `peer` now?"""
+    def _is_due(self, peer: int, placed: JointPlacement, compared: Mapping[int, bool]) -> bool:
+        """True if a partition should be compared with `peer` now. Sources in other regions wait for the first local
+        replica."""
         before, after = placed.bootstrap
         first = self._peers.first_usable(after)
         nearby = any(self._view.is_near(member) for sources in (before, *placed.given_up) for member in sources)
@@ -122,14 +119,14 @@ class PlanBootstrap:
         return peer == first
 
     def is_new_in(self, partition: int, n: int) -> bool:
-        """Is this node to be a replica that it was not before, and has nobody's whole copy yet?"""
+        """True if this node is a new replica of the partition, and has not yet received a complete copy of it."""
         compared = self.waiting.get((n, partition))
         if compared is None or any(compared.values()):
             return False
         return self._ports.number not in self._view.joint.of(partition, n).bootstrap[0]
 
     def on_ring(self) -> None:
-        """This node goes by a newer ring."""
+        """Start the bootstrap if the new ring begins the stage READ_OLD, and drop it if that stage is over."""
         transition = self._view.ring.transition
         if transition is None or transition.stage != Stage.READ_OLD:
             self.waiting, self.total, self.urgent, self._concerned = {}, 0, False, False
@@ -143,7 +140,7 @@ class PlanBootstrap:
         for scheme, partition in list(self.waiting):
             sources = _sources(self._view.joint.of(partition, scheme))
             if all(member in transition.stopped for before in sources for member in before):
-                del self.waiting[scheme, partition]  # Given up by the operator: there is nobody to be compared with.
+                del self.waiting[scheme, partition]  # All its sources are declared lost.
         self._began_ms = self._given_ms = self._ports.clock.monotonic_ms()
         self._waits_for_first = True
         self._began_records = self._ports.counters.get("records_received_in_repair", 0)
@@ -151,10 +148,10 @@ class PlanBootstrap:
         self.urgent = self._look_at(list(self.waiting))
         self.total = len(self.waiting)
         if self.waiting:
-            log.info("filling or comparing %d partitions", self.total)
+            log.info("bootstrapping or comparing %d partitions", self.total)
 
     def _parts(self) -> Iterator[Part]:
-        """The placements for which this node must be filled."""
+        """Yield the partitions that this node must bootstrap for the current plan."""
         view, me = self._view, self._ports.number
         changed = dict.fromkeys(quorum.scheme for quorum in view.quorums if quorum.former is not None)
         for scheme in dict.fromkeys(quorum.scheme for quorum in view.quorums) if view.joint.moves else changed:
@@ -165,8 +162,10 @@ class PlanBootstrap:
                     yield scheme, partition
 
     def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
-        """What this node holds of a placement equals what `peer` held when both went by the present ring. `whole`: the
-        peer is not being filled itself."""
+        """Record that this node has all that `peer` held of a partition under the current ring.
+
+        `whole` is false if the peer is itself bootstrapping.
+        """
         compared = self.waiting.get((n, partition))
         if compared is not None:
             compared[peer] = whole
@@ -177,12 +176,13 @@ class PlanBootstrap:
             self._compared[n, partition] = True
 
     def on_converted(self, rank: RingRank) -> None:
-        """This node has sent its copies for the change of `conflicts` that the ring of `rank` began."""
+        """Record that this node has finished its part of the change of `conflicts` that began with the ring of
+        `rank`."""
         self._converted = rank
         self._finish()
 
     def _look_at_compared(self) -> None:
-        """Once for all that were compared in one turn, which may be the whole ring."""
+        """Check all partitions that were compared in the last iteration together. That may be the whole ring."""
         compared, self._compared = self._compared, {}
         self._look_at([part for part in compared if part in self.waiting])
 
@@ -193,30 +193,25 @@ class PlanBootstrap:
         self.urgent = self._look_at(list(self.waiting))
 
     def _awaited(self, parts: Collection[Part]) -> dict[Part, list[int]]:
-        """Whom each of these placements must still be compared with; nothing once the plan is over."""
-        view = self._view
-        transition = view.ring.transition
-        if transition is None:
+        """Return the members with which each of `parts` must still be compared. Empty once the plan is over."""
+        view, me, stopped = self._view, self._ports.number, self._view.ring.stopped
+        if view.ring.transition is None:
             return {}
-        return self._awaited_of(parts, transition.stopped)
-
-    def _awaited_of(self, parts: Collection[Part], stopped: list[int]) -> dict[Part, list[int]]:
-        view, me = self._view, self._ports.number
-        down = [member for member in view.other_numbers if not self._peers.usable(member)]
+        down = self._peers.unusable()
         found: dict[Part, list[int]] = {}
         known: dict[tuple[object, ...], list[int]] = {}
         for part in parts:
             scheme, partition = part
             before, *given_up = _sources(view.joint.of(partition, scheme))
             compared = self.waiting[part]
-            stays, hollow = me in before, partition in self._bootstrap.partitions
-            alike = (scheme, before, *given_up, hollow, *compared.items())
+            stays, incomplete = me in before, partition in self._bootstrap.partitions
+            alike = (scheme, before, *given_up, incomplete, *compared.items())
             if alike not in known:
                 quorums = [found for found in view.quorums if found.scheme == scheme and (found.former or not stays)]
                 whole = [peer for peer, is_whole in compared.items() if is_whole]
                 lost = [*stopped, *(peer for peer, is_whole in compared.items() if not is_whole)]
                 if stays or any(me in replicas for replicas in given_up):
-                    (lost if hollow else whole).append(me)
+                    (lost if incomplete else whole).append(me)
                 awaited = sources_awaited(before, whole, lost, down, quorums, stays)
                 for replicas in given_up:
                     every = [found for found in view.quorums if found.scheme == scheme]
@@ -226,8 +221,8 @@ class PlanBootstrap:
         return found
 
     def _look_at(self, parts: Collection[Part]) -> bool:
-        """Those of these placements that were compared with enough replicas are filled. Is there a replica in reach for
-        any of the others?"""
+        """Mark those of `parts` as finished that have had enough sources. Returns True if any other has a reachable
+        source."""
         in_reach = False
         for part, awaited in self._awaited(parts).items():
             if awaited:
@@ -238,14 +233,14 @@ class PlanBootstrap:
         return in_reach
 
     def _finish(self) -> None:
-        """All is here: note it, synced, and say so."""
+        """If all partitions are finished, record that durably, and then report it."""
         if self.waiting or not self._concerned or self._noted or self._read_only_mode.reason:
             return
         if self._view.converting is not None and self._converted != self._rank:
             return
         rank, self._noted = self._rank, True
         seconds = (self._ports.clock.monotonic_ms() - self._began_ms) / 1000
-        log.info("this node is filled for the plan that ring version %d began, after %.1f s", rank[1], seconds)
+        log.info("finished the bootstrap for the plan of ring version %d in %.1f s", rank[1], seconds)
 
         def synced(error: StorageError | None) -> None:
             if error is None:
@@ -258,7 +253,7 @@ class PlanBootstrap:
             self._ports.engine.sync(synced)
         except StorageError as error:
             self._noted = False
-            log.error("it could not be noted that this node is filled: %s", error)
+            log.error("could not record the end of the bootstrap: %s", error)
 
     def _load(self) -> RingRank:
         raw = load_whole(self._ports.engine, FILLED_KEY)
@@ -267,11 +262,12 @@ class PlanBootstrap:
     # --- for people ---
 
     def report(self) -> dict[str, Any]:
-        """How far it is, and what each group of partitions waits for."""
+        """Return this node's progress for `quorate transfers`, with the members that each group of partitions waits
+        for."""
         elapsed_s = max(0.001, (self._ports.clock.monotonic_ms() - self._began_ms) / 1000)
         received = self._ports.counters.get("records_received_in_repair", 0) - self._began_records
         size_bytes = self._ports.counters.get("exchange_bytes", 0) - self._began_bytes
-        # The first comparison of a placement brings what there is; those after it find little.
+        # Nearly all data arrives in a partition's first comparison, so only those count for the estimate.
         untouched = sum(not any(compared.values()) for compared in self.waiting.values())
         touched = self.total - untouched
         seconds_left = round(elapsed_s * untouched / touched, 1) if touched and self.waiting else None
@@ -300,7 +296,5 @@ class PlanBootstrap:
 
 
 def _sources(placed: JointPlacement) -> tuple[tuple[int, ...], ...]:
-    """The replicas before: those that this region's clients read, and those of regions that give the partition up.
-
-    See `JointPlacement` for non-voting copies."""
+    """Return a partition's groups of sources: this region's old replicas, and those of each region that gives it up."""
     return (placed.bootstrap[0], *placed.given_up)

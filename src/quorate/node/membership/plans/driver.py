@@ -1,24 +1,18 @@
-"""The plan_driver: takes a plan through its stages (`node.membership.plans.advance`), on whichever member is there to
-do it.
+"""Moves a plan through its stages. Every voter runs a driver, so a plan does not depend on any single node.
 
-Every voter looks twice a second whether the next stage may be decided, first by what gossip told. If so, it waits a
-moment longer the higher it stands among the voters, so that usually one proposes; then it asks the members themselves,
-since what gossip told may be of a former incarnation of a wiped node, and proposes the next ring. If the proposer dies,
-the next one in the row goes on: a plan is never stuck for want of the node that the operator spoke to.
+Twice a second, a voter checks whether gossip suggests that the next stage may begin (`advance`). It then waits in
+proportion to its rank among the voters, so that usually only one proposes; Paxos settles any race. Before it proposes,
+it asks the members directly, because gossip may date from before a node lost its disk. Members also report their
+progress to the first voter, so a plan with little data to move takes only a few round trips.
 
-A newcomer that does not connect within a minute has its plan taken back: nothing depends on it yet. From the next stage
-on only an operator can do that, since a write may have found no other node than the newcomer.
+The driver aborts a plan in two cases:
 
-A change of `conflicts` needs every member, and its bucket is less available while it runs. So it is taken back if a
-member stays unreachable.
+- A joining node does not connect within a minute. After that stage only an operator may abort, because writes may then
+  depend on the new node.
+- A member stays unreachable during a change of `conflicts`, which needs all members and reduces availability.
 
-A member that withholds registers after lost disks objects to a stage that would let others serve them
-(`node.transactions.emptied_check`). Commands refuse such a plan, but it may have begun before the loss.
-
-Where there is nothing to move, a plan takes a few round trips: each member reports to the first voter as soon as it has
-adopted a stage, or is filled, and that one looks then.
-
-Rejected: a lease or a leader for plans (Paxos settles who wins; two proposals at once cost a round trip).
+A member that withholds registers after a loss of disks vetoes any stage that would let others serve them
+(`node.transactions.emptied_check`).
 """
 
 from __future__ import annotations
@@ -52,25 +46,26 @@ log = logging.getLogger(__name__)
 
 LOOK_INTERVAL_MS: Final = 500.0
 LOOK_SOON_MS: Final = 1.0
-"""After a report, so that several that come together are looked at once."""
+"""The delay between a member's report and the next check, so that reports that arrive together need only one."""
 UNASKED: Final = 0
-"""The id of a `StandingReply` that answers no question."""
+"""The id of a `StandingReply` that is sent without a question."""
 BARRED: Final = (COUNT_MAX, 0)
-"""The `filled` of an answer that objects to the next stage. It is no ring's rank, so 0.2 reads "not filled"."""
+"""The value of `StandingReply.filled` that vetoes the next stage. No ring has this rank, so it also reads as "not
+finished"."""
 RANK_DELAY_MS: Final = 2_000.0
 STANDING_TIMEOUT_MS: Final = 1_000
 LEAVER_PATIENCE_MS: Final = 60_000.0
-"""How long the last stage waits for a member that leaves and is out of reach at that moment."""
+"""How long the last stage waits for a leaving member that is unreachable."""
 NEWCOMER_PATIENCE_MS: Final = 10_000.0
-"""A newcomer that has not connected for so long after the plan began is missing."""
+"""A joining node that has not connected after this long is reported as missing."""
 CONNECT_TIMEOUT_MS: Final = 60_000.0
-"""After this time its plan is taken back."""
+"""A plan is aborted if a joining node has not connected after this long."""
 CONVERSION_PATIENCE_MS: Final = 5_000.0
 """How long a change of `conflicts` waits for an unreachable member."""
 
 
 class PlanDriver:
-    """One node's part in moving plans on."""
+    """Checks on one node whether the current plan may advance, and proposes its next stage."""
 
     def __init__(
         self,
@@ -92,26 +87,26 @@ class PlanDriver:
         self._plan_bootstrap = plan_bootstrap
         self._emptied = emptied
         self._barring: tuple[int, ...] = ()
-        """The members that objected to the next stage when this node last asked."""
+        """The members that vetoed the next stage when this node last asked."""
         self._may_since_ms: float | None = None
-        """Since when the next stage could be decided, as far as gossip tells."""
+        """Since when gossip has suggested that the next stage may begin."""
         self._busy = False
         self._plan = ""
         self._plan_since_ms = 0.0
         self._blocked: list[str] = []
         self._blocked_since_ms = 0.0
-        """Since when it has been just this that the plan under way waits for; infinite once that is logged."""
+        """Since when `_blocked` has been unchanged. Infinite once it has been logged."""
         self._all_usable_ms = 0.0
-        """The last look at which no conversion was missing a member."""
+        """The time of the last check at which no conversion was missing a member."""
         self._soon = False
         self._reported: dict[int, StandingReply] = {}
-        """What members have reported of the plan under way."""
+        """The members' latest reports on the current plan."""
 
     def start(self) -> None:
         self._tick()
 
     def on_ring(self) -> None:
-        """This node goes by a newer ring: a new stage of a plan, perhaps."""
+        """Report this node's progress after it has switched to a newer ring, which may be a new stage."""
         transition, self._barring = self._view.ring.transition, ()
         if transition is None or transition.reads_before:
             self._reported = {}
@@ -119,12 +114,12 @@ class PlanDriver:
             self.report()
 
     def on_connected(self) -> None:
-        """A member has connected, perhaps one that the plan under way waits for."""
+        """Report this node's progress after a member has connected, because the plan may be waiting for that member."""
         if self._view.ring.transition is not None:
             self.report()
 
     def report(self) -> None:
-        """Tell the first voter where this node stands."""
+        """Send this node's progress to the first reachable voter."""
         first = next((voter for voter in sorted(self._rings.chain.ring.voters) if self._peers.usable(voter)), 0)
         if first == self._ports.number:
             self._look_soon()
@@ -132,17 +127,18 @@ class PlanDriver:
             self._ports.transport.send(first, self._standing(UNASKED))
 
     def on_report(self, member: int, message: StandingReply) -> None:
-        """`member` has adopted a ring, or is filled."""
+        """Record a member's report that it has adopted a ring or finished its bootstrap, and check the plan soon."""
         if member in self._view.names:
             self._reported[member] = message
             self._look_soon()
 
-    def newcomers_are_late(self) -> bool:
-        """Has the plan under way been known for longer than a newcomer takes to start?"""
-        return self._plan_age_ms() >= NEWCOMER_PATIENCE_MS
+    def obstacles(self) -> list[str]:
+        """Return a sentence with advice for each kind of unreachable member that blocks the current plan."""
+        newcomers_are_late = self._plan_age_ms() >= NEWCOMER_PATIENCE_MS
+        return blocked_by(self._view, self._peers, self._rings, self._leavers_away(), newcomers_are_late)
 
     def _plan_age_ms(self) -> float:
-        """For how long this node has known the plan under way."""
+        """Return how long this node has known of the current plan."""
         transition, now_ms = self._view.ring.transition, self._ports.clock.monotonic_ms()
         plan = "" if transition is None else transition.plan
         if plan != self._plan:
@@ -150,7 +146,7 @@ class PlanDriver:
         return now_ms - self._plan_since_ms
 
     def waiting(self) -> Waiting | None:
-        """What the next stage waits for as far as this node knows; None: for nothing. Only during a plan."""
+        """Return what the next stage of the current plan is waiting for, as far as this node knows, or None."""
         barred = Waiting("remedy", self._barring, len(self._barring), 0) if self._barring else None
         return self._judge({}) or barred
 
@@ -165,7 +161,8 @@ class PlanDriver:
         return StandingReply(number, confirmed, filled)
 
     def _judge(self, answers: dict[int, Any]) -> Waiting | None:
-        """By gossip and reports, and by what members have answered just now, which counts more."""
+        """Return what the next stage is waiting for. Members' direct `answers` take precedence over gossip and
+        reports."""
         forced = self._rings.chain.confirmed.forced
         confirmed: dict[int, int] = {}
         filled: dict[int, int] = {}
@@ -179,13 +176,13 @@ class PlanDriver:
                     confirmed[number] = max(confirmed.get(number, 0), standing.confirmed[1])
                 if standing is not None and standing.filled[0] == forced:
                     filled[number] = max(filled.get(number, 0), standing.filled[1])
-        down = [member for member in self._view.other_numbers if not self._peers.usable(member)]
+        down = self._peers.unusable()
         joint, quorums = self._view.joint, self._view.quorums
         waiting = may_advance(joint, confirmed, filled, quorums, down)
         if waiting is None and self._view.converting is not None and joint.transition is not None:
             walking = tuple(number for number in self._view.names if filled.get(number) != joint.transition.began)
             if walking:
-                return Waiting("filling", walking, len(walking), self._view.ring.partitions)
+                return Waiting("transfer", walking, len(walking), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
             return readers_away(joint, down, quorums)
         return waiting
@@ -200,11 +197,11 @@ class PlanDriver:
             self._ports.scheduler.call_later(LOOK_SOON_MS, self._looked_for)
 
     def _looked_for(self) -> None:
-        self._soon = self._busy  # Then it is looked at once more when that has ended.
+        self._soon = self._busy  # If the driver is busy, check again when it has finished.
         self._look()
 
     def _rest(self) -> None:
-        """What was asked, or proposed, has come to its end."""
+        """Finish a round of questions or a proposal, and run a check that was postponed for it."""
         self._busy = False
         self._may_since_ms = None
         if self._soon:
@@ -213,8 +210,7 @@ class PlanDriver:
 
     def _look(self) -> None:
         age_ms, now_ms = self._plan_age_ms(), self._ports.clock.monotonic_ms()
-        needed = self._view.other_numbers if self._view.converting is not None else ()
-        away = [member for member in needed if not self._peers.usable(member)]
+        away = self._peers.unusable() if self._view.converting is not None else []
         if not away:
             self._all_usable_ms = now_ms
         voters = sorted(self._rings.chain.ring.voters)
@@ -241,18 +237,16 @@ class PlanDriver:
         if self._may_since_ms is None:
             self._may_since_ms = now_ms
         waited_ms = now_ms - self._may_since_ms
-        if waited_ms < LEAVER_PATIENCE_MS and self._leaver_is_away():
-            return
+        if waited_ms < LEAVER_PATIENCE_MS and not self._view.joint.reads_before and self._leavers_away():
+            return  # The last stage removes those members, and they may still hold hints.
         if waited_ms >= rank * RANK_DELAY_MS:
             self._busy = True
-            self._ask()
+            ask(self._peers, self._view.other_numbers, StandingAsk, STANDING_TIMEOUT_MS, self._asked)
 
     def _log_obstacles(self) -> None:
-        """Log who is missing for the plan, once it has been the same members for a while."""
+        """Log the members that block the plan, once they have been the same for a while."""
         now_ms = self._ports.clock.monotonic_ms()
-        blocked: list[str] = []
-        if not all(self._peers.usable(member) for member in self._view.other_numbers):
-            blocked = blocked_by(self._view, self._peers, self._rings, self.leavers_away(), self.newcomers_are_late())
+        blocked = self.obstacles() if self._peers.unusable() else []
         if blocked != self._blocked:
             self._blocked, self._blocked_since_ms = blocked, now_ms
         elif now_ms - self._blocked_since_ms >= NEWCOMER_PATIENCE_MS:
@@ -261,7 +255,7 @@ class PlanDriver:
                 log.warning("plan %s waits. %s", self._plan, obstacle)
 
     def _take_back(self, stage: Stage, missing: list[int], why: str) -> None:
-        """Abort the plan, which cannot leave `stage` without the `missing` members."""
+        """Abort the plan, because it cannot leave `stage` without the `missing` members."""
         plan, names = self._plan, ", ".join(self._peers.names(missing))
 
         def done(failure: Failure | None) -> None:
@@ -272,22 +266,11 @@ class PlanDriver:
         self._busy = True
         self._decisions.decide(lambda present: taken_back(_unmoved(present, plan, stage)), done)
 
-    def _leaver_is_away(self) -> bool:
-        """Is a member out of reach that this plan lets go at its next stage? It may hold hints, and once it is gone it
-        is refused. One that has stopped for good is named as such by the operator."""
-        transition = self._view.ring.transition
-        if transition is None or transition.stage != Stage.READ_NEW:
-            return False
-        return bool(self.leavers_away())
-
-    def leavers_away(self) -> list[int]:
-        """Members that leave by the plan under way, and are out of reach."""
+    def _leavers_away(self) -> list[int]:
+        """Return the unreachable members that the current plan removes, except those declared stopped."""
         transition = self._view.ring.transition
         leaving = [] if transition is None else [one for one in transition.leaving if one not in transition.stopped]
         return [number for number in leaving if not self._peers.usable(number)]
-
-    def _ask(self) -> None:
-        ask(self._peers, self._view.other_numbers, StandingAsk, STANDING_TIMEOUT_MS, self._asked)
 
     def _asked(self, answers: Answers) -> None:
         transition = self._view.ring.transition
@@ -312,7 +295,7 @@ class PlanDriver:
 
 
 def _unmoved(present: ClusterMetadata, plan: str, stage: Stage) -> ClusterMetadata:
-    """`present`; raises `CallerError` unless `plan` is under way in it, at this stage."""
+    """Return `present`. Raises `CallerError` unless `plan` is still at this `stage`."""
     now = present.ring.transition
     if now is None or (now.plan, now.stage) != (plan, stage):
         raise CallerError("somebody else has moved the plan on")

@@ -1,4 +1,4 @@
-"""Which buckets lose data when members are given up, by `force` or with `--stopped`."""
+"""Works out which buckets lose data when members are given up, by `force` or with `--stopped`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.plain_text import operands
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import Side
@@ -24,20 +25,21 @@ _SENTENCES: Final[dict[Extent, str]] = {
 
 
 class Loss(msgspec.Struct, frozen=True):
-    """What one bucket loses, or (`bucket` null) all buckets that have no properties of their own."""
+    """What one bucket loses. If `bucket` is None, it concerns all buckets that use the defaults."""
 
     bucket: str | None
     loses: Extent
-    """`all`: every key; `partitions`: the keys of some partitions; `last_writes`: perhaps its latest writes."""
+    """`all` is every key, `partitions` is the keys of some partitions, and `last_writes` is possibly the latest
+    writes."""
 
 
 def losses(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> list[Loss]:
-    """What is lost if the members `stopped` of `side` never return."""
-    return [Loss(_shown(name), extent) for name, extent in extents(metadata, side, stopped).items()]
+    """Return what each bucket loses if the `stopped` members of `side` never return."""
+    return [Loss(shown_bucket(name), extent) for name, extent in extents(metadata, side, stopped).items()]
 
 
 def extents(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> dict[bytes, Extent]:
-    """The same by bucket, or `DEFAULTS`."""
+    """Return the extent of the loss, by bucket name or `DEFAULTS`, if the `stopped` members of `side` never return."""
     if not stopped:
         return {}
     ring = replace(metadata.ring, members=side.members, owners=side.owners, further=side.further, transition=None)
@@ -56,7 +58,7 @@ def extents(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> 
 
 
 def loss_warnings(found: Sequence[Loss]) -> list[str]:
-    """A sentence for each extent of loss, with the names of all its buckets."""
+    """Return one sentence for each extent of loss, naming all buckets that it affects."""
     names: dict[Extent, list[str]] = {}
     for loss in found:
         names.setdefault(loss.loses, []).append(_named(loss.bucket))
@@ -64,7 +66,7 @@ def loss_warnings(found: Sequence[Loss]) -> list[str]:
 
 
 def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> list[str]:
-    """A sentence for each bucket that loses the last of the regions to which it is confined."""
+    """Return a sentence for each bucket that loses the last of the regions to which it is confined."""
     had, has = ({member.region for member in side.members} for side in (before, after))
     return [
         f"{listed([name])}: no node remains in"
@@ -76,12 +78,18 @@ def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> li
 
 
 def listed(names: Sequence[bytes]) -> str:
-    """These buckets, or `DEFAULTS`, in a message."""
-    return ", ".join(_named(_shown(name)) for name in names)
+    """Format these bucket names, which may include `DEFAULTS`, for a message."""
+    return ", ".join(_named(shown_bucket(name)) for name in names)
 
 
-def _shown(name: bytes) -> str | None:
+def shown_bucket(name: bytes) -> str | None:
+    """Return a bucket's name as text, or None for `DEFAULTS`."""
     return None if name == DEFAULTS else name.decode(errors="backslashreplace")
+
+
+def bucket_argument(name: bytes) -> str:
+    """Return the argument that selects this bucket, or the defaults, in `quorate bucket set`."""
+    return "--defaults" if name == DEFAULTS else operands(name)
 
 
 def _named(bucket: str | None) -> str:
@@ -91,7 +99,7 @@ def _named(bucket: str | None) -> str:
 def _extent(
     views: Sequence[JointPlacements], quorum: Quorum, properties: BucketProperties, stopped: frozenset[int]
 ) -> Extent | None:
-    """`views`: the placements as each region sees them."""
+    """Return how much a bucket loses with `stopped`, or None. `views` are the placements as each region sees them."""
     partitions = range(views[0].ring.partitions)
     emptied = [stopped.issuperset(views[0].of(partition, quorum.scheme).all_replicas) for partition in partitions]
     if any(emptied):
@@ -101,7 +109,7 @@ def _extent(
 
 
 def _may_lose_writes(view: JointPlacements, quorum: Quorum, strict: bool, stopped: frozenset[int]) -> bool:
-    """Could `stopped` alone have acknowledged a write for the clients of this view's region?"""
+    """True if the `stopped` members alone could have acknowledged a write in this view's region."""
     ring, scheme = view.ring, quorum.scheme
     if strict:
         groups = [view.of(partition, scheme).replicas for partition in range(ring.partitions)]

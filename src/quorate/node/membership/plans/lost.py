@@ -1,10 +1,10 @@
-"""Which command removes members that are lost for good, as errors, `quorate status` and the dashboard advise.
+"""Chooses the command that errors, `quorate status` and the dashboard recommend for removing permanently lost members.
 
 - `leave --stopped` is refused if too few nodes or hosts for n would remain.
-- `leave --stopped` and `replace --stopped` give up one member, or all workers of a host, and wait for all others that
-  they need. With a second one lost they would wait for ever. They also need a majority.
-- `force` always works, if it names all that are lost.
-- Lowering n does not help: that change waits for the lost member.
+- `leave --stopped` and `replace --stopped` give up one member or host, and need a majority. With a second lost member,
+  they would wait forever.
+- `force` always works if it names all lost members.
+- Lowering n does not help, because that change waits for the lost member.
 """
 
 from __future__ import annotations
@@ -13,13 +13,15 @@ from collections.abc import Collection, Sequence
 
 from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
-from quorate.node.membership.regions import members_by_region
+from quorate.node.membership.regions import members_by_region, shown_region
 from quorate.node.membership.workers import by_host
 
 
 def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[int], may_plan: bool = True) -> str:
-    """The command for removing all of `lost`, or a choice of two. `counts`: every n in use. `may_plan`: can the others
-    begin a plan?"""
+    """Return the command, or a choice of two, that removes all `lost` members.
+
+    `counts` are the values of n in use. `may_plan` is false if the remaining members cannot start a plan.
+    """
     regions = members_by_region(members)
     gone = [region for region, found in regions.items() if all(member.number in lost for member in found)]
     if may_plan and len(regions) > len(gone) == 1 and len(regions[gone[0]]) == len(lost):
@@ -35,7 +37,8 @@ def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[i
 
 
 def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
-    """What to call the members `lost` in commands: by the name of their host if all its workers are."""
+    """Return the names of the `lost` members for a command. A host's name replaces those of its workers if all are
+    lost."""
     names: list[str] = []
     for name, workers in by_host(members, lambda member: (member.name, member.host)):
         gone = [member.name for member in workers if member.number in lost]
@@ -44,15 +47,17 @@ def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
 
 
 def shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence[int]) -> str:
-    """Why the members `after` are too few for an n of `counts` for which those `before` were not; empty if they are
-    enough. Each region counts by itself. One that goes as a whole is no matter: the others have all that it has."""
+    """Return why `after` has too few members or hosts for some n in `counts`, where `before` had more; otherwise "".
+
+    Each region is checked separately. One that leaves as a whole is ignored, because the other regions have its data.
+    """
     regions, left = members_by_region(before), members_by_region(after)
     several = len({**regions, **left}) > 1
     for region, members in regions.items():
         if region in left or not left:
             short = _shortage(members, left.get(region, []), counts)
             if short:
-                return f"{short} in {region or 'the region without a name'}" if several else short
+                return f"{short} in {shown_region(region)}" if several else short
     return ""
 
 

@@ -1,7 +1,7 @@
-"""Obstacles: which members a plan waits for that do not answer, and what an operator can do about each.
+"""Explains to the operator which unreachable members block a plan, and what to do about each.
 
-A plan copes with members that are down, as far as the rules of `node.membership.plans.advance` allow. What it cannot do
-without is said at once, in the reply to the command that began it, and again wherever the plan is shown.
+A plan tolerates unreachable members as far as the rules of `advance` allow. The others are named in the reply to the
+command, and wherever the plan is shown.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.net.waits import pause
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.joint import JointPlacements
-from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.metadata import ClusterMetadata, quorums
 from quorate.node.membership.paxos.protocol import majority
 from quorate.node.membership.plans.advance import held_up_by
 from quorate.node.membership.plans.lost import removal
@@ -27,12 +27,12 @@ from quorate.node.membership.view import NodeView
 from quorate.node.store import MembershipChange
 
 CONNECTING_MS: Final = 1_000.0
-"""After a start, members that run are connected within this time."""
+"""The time within which running members connect after this node has started."""
 LOOK_INTERVAL_MS: Final = 50.0
 
 
 async def no_majority(ports: Ports, peers: Peers, rings: CurrentRing) -> Failure | None:
-    """Why the members cannot decide on anything now; None if enough of them are connected, or are in a moment."""
+    """Wait briefly for a majority of the voters to be connected. Returns a failure with advice if it is not."""
     ends_ms = ports.clock.monotonic_ms() + CONNECTING_MS
     while True:
         voters = rings.chain.ring.voters
@@ -48,12 +48,12 @@ async def no_majority(ports: Ports, peers: Peers, rings: CurrentRing) -> Failure
 def blocked_by(
     view: NodeView, peers: Peers, rings: CurrentRing, leavers_away: Collection[int], newcomers_are_late: bool
 ) -> list[str]:
-    """Who is missing for the plan under way, and the way out, in a sentence for each kind of members."""
+    """Return a sentence with advice for each kind of unreachable member that blocks the current plan."""
     transition = view.ring.transition
     if transition is None:
         return []
     found = []
-    down = [number for number in view.other_numbers if not peers.usable(number)]
+    down = peers.unusable()
     voters = rings.chain.ring.voters
     silent = [number for number in voters if number in down]
     if len(voters) - len(silent) < majority(voters):
@@ -62,7 +62,7 @@ def blocked_by(
     needed = held_up_by(view.joint, down, view.quorums)
     newcomers = [number for number in needed if number in transition.joining]
     if newcomers and newcomers_are_late:
-        text = "has to be filled first. Start it, or take the plan back with `quorate abort`"
+        text = "must receive its data first. Start it, or take the plan back with `quorate abort`"
         if view.joint.connecting:
             text = "has to connect first. Start it; if it does not connect within a minute, the plan is taken back"
         found.append(f"{_list(peers, newcomers)}: not answering, and {text}")
@@ -86,17 +86,16 @@ def blocked_by(
 
 
 def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: MembershipChange) -> list[str]:
-    """Why a plan that begins with `begun` could not end as things are, and what to do first.
+    """Return why the plan in `begun` could not finish with the members that are reachable now, or an empty list.
 
-    It is not worth beginning: it would have to be taken back, and a newcomer cannot join a second time.
+    Such a plan should not begin: it would have to be aborted, and its joining nodes could then not join again.
     """
-    down = [number for number in view.other_numbers if not peers.usable(number)]
+    down = peers.unusable()
     transition = begun.ring.transition
     if transition is None or not down:
         return []
     copying = replace(begun.ring, transition=replace(transition, stage=Stage.READ_OLD))
-    quorums = list(dict.fromkeys(begun.quorums().values()))
-    needed = held_up_by(JointPlacements(copying), down, quorums)
+    needed = held_up_by(JointPlacements(copying), down, quorums(begun))
     if not needed:
         return []
     leaves = not change.stopped and all(number in transition.leaving for number in needed)
@@ -109,7 +108,7 @@ def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: Memb
 
 
 def removal_of(view: NodeView, lost: Collection[int], may_plan: bool = True) -> str:
-    """See `removal`. If a plan is under way that can be taken back, this is what to do afterwards."""
+    """Return the command that removes the `lost` members. If the current plan can be aborted, it applies after that."""
     before = view.joint.reads_before
     members = view.read_ring.members if before else view.ring.members
     return removal(members, lost, [quorum.before.n if before else quorum.n for quorum in view.quorums], may_plan)

@@ -1,19 +1,17 @@
-"""Plans: what a join, a leave, a replacement or another weight would do to the ring, before anybody decides it.
+"""Computes plans: what a join, a leave, a replacement or a new weight would do to the ring.
 
-A plan is worked out from one version of the ring and holds for no other: `start` refuses it if the ring has changed in
-between. Equal rings and equal requests give equal plans on every member, id included, so one that was shown by a node
-can be committed at another.
+A plan is valid for one ring version only. The same ring and request give the same plan and id on every member, so a
+plan that one node has shown can be committed on another.
 
-What is checked here, once for all that comes after: the ring after it is balanced and puts no two replicas on a host
-if it can (`placement.py`); it is not short of members or hosts where the ring before was not; nobody
-comes back that was removed; and the tokens that move are the fewest possible plus 5%.
+Every plan guarantees that:
 
-A plan may be about several members, so that a host with all its workers (`workers.py`) comes, goes or is replaced at
-once: what it holds is copied once, and not first to a sibling that goes next. The proof in `advance.py` counts
-newcomers by partitions and does not care how many a plan has.
+- the new ring is balanced, and keeps replicas on different hosts where possible;
+- it leaves no fewer replicas or hosts for any bucket's n than before, which the proof in `advance` needs;
+- no removed member returns;
+- at most 5% more tokens move than necessary.
 
-Rejected: to start a plan that makes replicas fewer than a bucket's n. The proof in `advance.py` needs as many after as
-before, and an operator who means it can lower the bucket's n first.
+A plan can affect several members, so that a host joins or leaves with all its workers, and its data is copied only
+once.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ PLAN_ID_DIGITS = 16
 
 
 class Move(msgspec.Struct, frozen=True, array_like=True):
-    """One partition that gets another owner; members by their numbers."""
+    """A partition that changes owner, from the member `source` to the member `target`."""
 
     partition: int
     source: int
@@ -52,48 +50,48 @@ class Move(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Share(msgspec.Struct, frozen=True):
-    """What one member owns and holds, before and after."""
+    """The numbers of partitions that one member owns and stores, before and after a plan."""
 
     number: int
     owned_before: int
     owned_after: int
     copies: dict[Scheme, tuple[int, int]]
-    """For each scheme in use: (partitions that it replicates before, after)."""
+    """For each scheme in use, the number of partitions that the member stores before and after."""
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """A change of the ring that can be started. `copied` tells what it costs: multiply by a partition's bytes."""
+    """A change of the ring that has been checked, and can be started."""
 
     id: str
     kind: Kind
     version: int
-    """Of the ring that it is made for."""
+    """The ring version that the plan is based on."""
     after: Side
     stopped: list[int]
     moves: list[Move]
     fewest_moves: int
-    """How many tokens would have to move at least."""
+    """The lower bound on the number of tokens that must move."""
     copied: dict[Scheme, int]
-    """For each scheme in use: partition copies that are made, that is (partition, new replica) pairs."""
+    """For each scheme in use, the number of partition copies that must be made."""
     shares: list[Share]
     warnings: list[str]
-    """What the operator should know before saying yes."""
+    """What the operator should know before committing the plan."""
 
     def flows(self) -> dict[tuple[int, int], int]:
-        """(from, to) → how many tokens go from one member to the other, in the order of their numbers."""
+        """Count the tokens that move, by (source, target) member."""
         counted = Counter((move.source, move.target) for move in self.moves)
         return {flow: counted[flow] for flow in sorted(counted)}
 
 
 def plan_join(ring: StagedRing, joiners: Sequence[Member], quorums: Sequence[Quorum]) -> Plan:
-    """`joiners` become members. Their numbers must be new: above `ring.last_number`. Raises `CallerError`."""
+    """Plan to add `joiners`, whose numbers must be above `ring.last_number`. Raises `CallerError`."""
     check_steady(ring)
     _check_newcomers(ring, joiners)
     return _plan(ring, "join", [*ring.members, *joiners], quorums, [])
 
 
 def plan_leave(ring: StagedRing, numbers: Sequence[int], quorums: Sequence[Quorum], stopped: bool = False) -> Plan:
-    """These members go. `stopped`: they are gone already and will not come back. Raises `CallerError`."""
+    """Plan to remove these members. `stopped` means that they are permanently lost. Raises `CallerError`."""
     check_steady(ring)
     leavers = _members(ring, numbers)
     staying = [member for member in ring.members if member not in leavers]
@@ -111,9 +109,9 @@ def plan_replace(
     quorums: Sequence[Quorum],
     stopped: bool = False,
 ) -> Plan:
-    """`newcomers` take the place, and if they weigh as much together the tokens, of these members.
+    """Plan to replace these members with `newcomers`, who inherit their tokens if their total weight is the same.
 
-    `stopped`: those have stopped for good, and what only they hold is given up. Raises `CallerError`.
+    `stopped` means that the old members are permanently lost, with any data that only they hold. Raises `CallerError`.
     """
     check_steady(ring)
     places = {member.number: index for index, member in enumerate(_members(ring, numbers))}
@@ -129,7 +127,7 @@ def plan_replace(
 
 
 def plan_weight(ring: StagedRing, numbers: Sequence[int], weight: int, quorums: Sequence[Quorum]) -> Plan:
-    """Each of these members shall carry `weight` times as much as a member of weight 1. Raises `CallerError`."""
+    """Plan to give each of these members the new `weight`. Raises `CallerError`."""
     check_steady(ring)
     changed = _members(ring, numbers)
     members = [
@@ -139,8 +137,10 @@ def plan_weight(ring: StagedRing, numbers: Sequence[int], weight: int, quorums: 
 
 
 def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str, quorums: Sequence[Quorum]) -> Plan:
-    """These members are on this host and in this zone now; an empty text leaves the label as it is. Replicas of a key
-    are on different hosts and zones, so some of them move. Raises `CallerError`."""
+    """Plan to change the host and zone of these members. An empty string keeps the old value. Raises `CallerError`.
+
+    Some replicas move, because a key's replicas must be on different hosts and zones.
+    """
     check_steady(ring)
     changed = _members(ring, numbers)
     members = [
@@ -157,7 +157,7 @@ def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str
 
 
 def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quorum]) -> Plan:
-    """Call a region by another name, or by one at all: no data moves. Raises `CallerError`."""
+    """Plan to give a region a new name, or its first one. No data moves. Raises `CallerError`."""
     check_steady(ring)
     known = members_by_region(ring.members)
     if region not in known and not region:
@@ -173,11 +173,10 @@ def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quor
 
 
 def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum]) -> tuple[StagedRing, list[str]]:
-    """(the ring to be forced, what is lost with it): the members `lost` are gone for good, and a majority with them.
+    """Return the ring to force after the members `lost` are permanently gone, and warnings about lost data.
 
-    A plan under way ends with the side that is read; whom it names as stopped counts as lost. Then, at a version far
-    above, READ_OLD of a plan to the survivors begins. Fewer replicas than n do not keep it from that: there is no
-    better choice. Raises `CallerError` if `lost` are no members, or nobody would be left.
+    A plan that is under way ends on the side that is read. A new plan then moves the data to the survivors, even if
+    they are fewer than n. Raises `CallerError` if `lost` are not members, or are all of them.
     """
     if not lost:
         raise CallerError("name the members that are lost for good")
@@ -188,7 +187,7 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
     if ring.transition is not None:
         given_up += ring.transition.stopped
         read = ring.transition.before if ring.transition.reads_before else ring.transition.after
-        # Its version is not one of the chain: `forced` counts from the ring that is known.
+        # `steady` keeps the current version, because a forced ring's version must reveal the ring that it was based on.
         owing = [*ring.transition.leaving, *ring.transition.joining]
         steady = msgspec.structs.replace(steady_ring(ring, read, owing), version=ring.version)
     survivors = [member for member in steady.members if member.number not in given_up]
@@ -202,10 +201,9 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
 
 
 def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
-    """The version that begins `plan`: READ_OLD, or the finished ring if nobody's replicas change, unless it must be
-    `staged` for another reason.
+    """Return the ring that begins `plan`. If no replica changes and `staged` is false, that is already the final ring.
 
-    Raises `CallerError` if the ring is not the one that the plan was made for.
+    Raises `CallerError` if `ring` is not the version that the plan was based on.
     """
     check_steady(ring)
     if ring.version != plan.version:
@@ -213,7 +211,7 @@ def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
             f"plan {plan.id} was made for ring version {plan.version}, and it is {ring.version} now: plan again"
         )
     joint = begin(ring, plan.id, plan.after, plan.stopped)
-    # For every n that a bucket may ever have: this must not depend on what buckets one node knows.
+    # Check every possible n, so that the result does not depend on which buckets exist.
     placements = JointPlacements(joint)
     if staged or any(placements.changes(n) for n in range(1, min(REPLICAS_MAX, len(joint.members)) + 1)):
         return joint
@@ -260,7 +258,7 @@ def _plan(ring: StagedRing, kind: Kind, members: list[Member], quorums: Sequence
 
 
 def _moves(before: list[int], after: list[int], members: Sequence[Member]) -> tuple[list[Move], int]:
-    """(the tokens that move in one region, how many would have to at least)"""
+    """Return the tokens that move within one region, and the lower bound on their number."""
     if not before:
         return [], 0  # The region is new.
     both = enumerate(zip(before, after, strict=True))
@@ -271,9 +269,9 @@ def _moves(before: list[int], after: list[int], members: Sequence[Member]) -> tu
 
 
 def fewest_moves(held: Mapping[int, int], members: Sequence[Member], partitions: int) -> int:
-    """The tokens that must move at least until every member has its fair share, rounded up or down.
+    """Return the fewest tokens that must move for every member to have its fair share, rounded up or down.
 
-    `held`: member → the tokens that it owns now, also of those that go.
+    `held` is the number of tokens that each member owns now, including the members that leave.
     """
     total = sum(member.weight for member in members)
     least = {member.number: partitions * member.weight // total for member in members}
@@ -284,7 +282,7 @@ def fewest_moves(held: Mapping[int, int], members: Sequence[Member], partitions:
 
 
 def _members(ring: StagedRing, numbers: Sequence[int]) -> list[Member]:
-    """Those with these numbers, of which there is at least one."""
+    """Return the members with these numbers. Raises `CallerError` for an unknown one."""
     assert numbers, "a plan is about somebody"
     found = []
     for number in numbers:
@@ -302,7 +300,8 @@ def _check_newcomers(ring: StagedRing, newcomers: Sequence[Member]) -> None:
 
 
 def _check_newcomer(ring: StagedRing, newcomer: Member) -> None:
-    """Raise `CallerError` unless it was never a member before. Names, hosts and weights are checked with the ring."""
+    """Raise `CallerError` if `newcomer` is or was a member, reuses a number or a name, or lacks a region that it
+    needs."""
     if any(gone.id == newcomer.id for gone in ring.departed):
         raise CallerError(
             f"'{newcomer.name}' ({newcomer.id}) was removed from this cluster and cannot come back:"
@@ -323,7 +322,7 @@ def _check_newcomer(ring: StagedRing, newcomer: Member) -> None:
 
 
 def _check_room(ring: StagedRing, members: Sequence[Member], counts: Sequence[int], stopped: Sequence[int]) -> None:
-    """Raise `CallerError` if replicas would become fewer, or share a host, that are not and do not now."""
+    """Raise `CallerError` if `members` would leave fewer replicas, or fewer hosts for them, than the ring has now."""
     short = shortage(ring.members, members, counts)
     if not short:
         return
@@ -348,7 +347,7 @@ def _plan_id(ring: StagedRing, kind: Kind, after: Side, stopped: Sequence[int]) 
 
 
 def _shares(placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme]) -> list[Share]:
-    """Every member's part, those of the ring before first."""
+    """Return each member's share before and after the plan, starting with the current members."""
     transition = joint.transition
     assert transition is not None
     owned = [tokens_by_member(side) for side in (transition.before, transition.after)]
@@ -367,11 +366,11 @@ def _shares(placements: JointPlacements, joint: StagedRing, schemes: Sequence[Sc
 def _warnings(
     placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme], stopped: Sequence[int]
 ) -> list[str]:
-    """What is lost, for certain, with those that have stopped."""
+    """Return a warning for each scheme in which all replicas of some partition are among the `stopped` members."""
     found = []
     for scheme in schemes:
         if is_copied(scheme):
-            continue  # Other regions have copies: `losses.py` reports these buckets.
+            continue  # Other regions have copies; `losses` reports on these buckets.
         orphaned = sum(
             count for (before, _), count in placements.changes(scheme).items() if all(one in stopped for one in before)
         )

@@ -1,8 +1,7 @@
-"""Reconfiguration: what operators do to the membership, and what they are told about it.
+"""The operator's commands for membership: plan, commit, abort, force, transfers and members.
 
-`plan` shows what a change would do and does nothing. `commit` works the plan out again, on the ring as it is then, and
-begins it only if it is still the very one that was shown (plans of equal rings and requests are equal, id included).
-From there the `PlanDriver` of each member takes it through its stages; nobody needs the node that was spoken to.
+`plan` only shows what a change would do. `commit` computes the plan again on the current ring, and begins it only if it
+has the id that was shown. After that, `driver` moves it through its stages on any member.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.driver import PlanDriver
 from quorate.node.membership.plans.losses import displacement_warnings, loss_warnings, losses
-from quorate.node.membership.plans.obstacles import blocked_by, no_majority, obstructs, removal_of
+from quorate.node.membership.plans.obstacles import no_majority, obstructs, removal_of
 from quorate.node.membership.plans.plan import (
     Plan,
     plan_join,
@@ -68,7 +67,7 @@ STAGE_NAMES: Final = {Stage.CONNECT: "connect", Stage.READ_OLD: "read old", Stag
 
 
 class Reconfiguration:
-    """One node's side of all operator commands on the membership."""
+    """Carries out the operator's membership commands on one node."""
 
     def __init__(
         self,
@@ -97,7 +96,7 @@ class Reconfiguration:
     # --- commands ---
 
     def plan(self, change: MembershipChange, reply: Reply) -> None:
-        """See `node.store.Store.plan`."""
+        """Reply with what `change` would do, and with anything that would block it. Nothing is changed."""
 
         def go_on(survey: Survey) -> None:
             try:
@@ -108,7 +107,7 @@ class Reconfiguration:
                 remedied(begun, change.remedy)
                 document["blocked"] = obstructs(self._view, self._peers, begun, change)
                 document["blocked"] += refusal(begun, survey, change.remedy)
-                document["warnings"] += [*self._doubts(change), *remedy_warnings(change.remedy)]
+                document["warnings"] += [*self._liveness_warnings(change), *remedy_warnings(change.remedy)]
             except CallerError as error:
                 reply(Failure("caller", str(error)))
             else:
@@ -126,12 +125,13 @@ class Reconfiguration:
             self._survey.take(lost, change.remedy, go_on)
 
     def commit(self, change: MembershipChange, plan_id: str, reply: Reply) -> None:
-        """See `node.store.Store.commit`."""
+        """Begin the plan for `change`, if it still has the id `plan_id`, and reply with its progress."""
 
         made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
 
         def begun(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
-            # To plan takes long enough on a busy machine for the others to hang up. The next attempt must not.
+            # Reuse the plan across attempts: on a busy machine, computing it can take long enough for peers to
+            # disconnect.
             if not made or made[0][0] != present:
                 made[:] = [(present, begin(survey, present))]
             return made[0][1]
@@ -160,11 +160,11 @@ class Reconfiguration:
         self._unless_running(numbers, advice, reply, go_on)
 
     def abort(self, reply: Reply) -> None:
-        """See `node.store.Store.abort`."""
+        """Abort the current plan, if it still reads the old side."""
         self._change(taken_back, reply)
 
     def force(self, lost: list[str], reply: Reply, even_if_running: bool, remedy: Remedy) -> None:
-        """See `node.store.Store.force`."""
+        """Remove the `lost` members without a majority. Refuses if any of them answers, unless `even_if_running`."""
         try:
             numbers = self._lost_members(lost)
         except CallerError as error:
@@ -195,7 +195,7 @@ class Reconfiguration:
             self._unless_running(numbers, "Use `quorate leave`, or stop it first", reply, go_on)
 
     def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy) -> None:
-        """See `node.store.Store.preview_force`."""
+        """Reply with the data that `force` would lose, and with anything that would block it."""
         try:
             numbers = self._lost_members(lost)
             after, cost = _forced_with_cost(self._view.metadata, numbers, remedy)
@@ -211,7 +211,7 @@ class Reconfiguration:
         self._survey.take(numbers, remedy, on_survey)
 
     def _lost_members(self, lost: list[str]) -> list[int]:
-        """The numbers of the members that a force names. Raises `CallerError`."""
+        """Return the numbers of the members that a force names. Raises `CallerError`."""
         numbers = [number for name in lost for number in self._members_called(name)]
         if self._ports.number in numbers:
             raise CallerError("this node is named as lost. Run the command on another node, with --node")
@@ -220,7 +220,8 @@ class Reconfiguration:
         return numbers
 
     def _unless_running(self, numbers: list[int], advice: str, reply: Reply, go_on: Callable[[], None]) -> None:
-        """Call `go_on` if none of these members answers any node that can be reached."""
+        """Call `go_on` if none of these members answers any reachable node. Otherwise reply with an error and
+        `advice`."""
         names = self._peers.names
 
         def on_found(present: Present, _tried: int) -> None:
@@ -235,7 +236,7 @@ class Reconfiguration:
         find_reachable(self._ports, self._view, self._peers, numbers, on_found)
 
     def announce_address(self, own: Member) -> None:
-        """Have the ring say where this node is now, if that is elsewhere than it says; tried until it does."""
+        """Update this node's addresses in the ring if they have changed, retrying until that is decided."""
         members = [member for member in self._view.ring.members if member.number == self._ports.number]
         if not members or not self._view.serves:
             if self._view.is_member:
@@ -271,7 +272,7 @@ class Reconfiguration:
         self._with_majority(reply, lambda: decide(change, lambda failure: self._told(failure, reply)))
 
     def _with_majority(self, reply: Reply, go_on: Callable[[], None]) -> None:
-        """Call `go_on` if the members can decide on something; else say what to do."""
+        """Call `go_on` if a majority of the voters is connected. Otherwise reply with an error that says what to do."""
         run(
             no_majority(self._ports, self._peers, self._rings),
             lambda failure: go_on() if failure is None else reply(failure),
@@ -286,7 +287,7 @@ class Reconfiguration:
     # --- plans ---
 
     def _plan(self, present: ClusterMetadata, change: MembershipChange) -> tuple[Plan, BucketTable]:
-        """The plan, and what buckets declare after it. Raises `CallerError`."""
+        """Return the plan for `change`, and the bucket table after it. Raises `CallerError`."""
         change.check()
         found, buckets = plan_with_copies(present, lambda used: self._planned(present.ring, change, used))
         if change.kind == "rename":
@@ -311,8 +312,8 @@ class Reconfiguration:
             return plan_relocate(ring, numbers, change.host, change.zone, used)
         return plan_weight(ring, numbers, change.weight, used)
 
-    def _doubts(self, change: MembershipChange) -> list[str]:
-        """What speaks against the way in which `change` lets members go."""
+    def _liveness_warnings(self, change: MembershipChange) -> list[str]:
+        """Return warnings if `change` treats a running member as stopped, or an unreachable one as running."""
         if change.kind not in ("leave", "replace"):
             return []
         numbers = self._members_meant(change)
@@ -326,7 +327,7 @@ class Reconfiguration:
         away = [number for number in numbers if number not in running]
         if not away:
             return []
-        down = [number for number in self._view.other_numbers if not self._peers.usable(number)]
+        down = self._peers.unusable()
         way_out = "add --stopped" if down == sorted(away) else f"run {removal_of(self._view, down)}"
         them = "them" if len(away) > 1 else "it"
         return [
@@ -335,7 +336,7 @@ class Reconfiguration:
         ]
 
     def _newcomers_of(self, change: MembershipChange, last_number: int) -> list[Member]:
-        """Those that `change` lets in."""
+        """Return the candidates that `change` admits, as members with new numbers."""
         if change.kind == "join" and change.region is not None:
             candidates = self._candidates.in_region(change.region)
         elif change.kind == "join":
@@ -346,13 +347,13 @@ class Reconfiguration:
         return [as_member(found, last_number + place) for place, found in enumerate(candidates, start=1)]
 
     def _members_meant(self, change: MembershipChange) -> list[int]:
-        """The numbers of those that `change` is about."""
+        """Return the numbers of the members that `change` names."""
         if change.region is None:
             return self._members_called(change.node)
         return [member.number for member in members_in(self._view.ring.members, change.region)]
 
     def _members_called(self, name: str) -> list[int]:
-        """The numbers of those that are meant: one member, or all workers of a host."""
+        """Return the number of the member called `name`, or the numbers of all workers of that host."""
         members = self._view.ring.members
         found = called(members, name)
         if not found:
@@ -376,8 +377,8 @@ class Reconfiguration:
         return {
             "id": plan.id,
             "kind": plan.kind,
-            "joining": _tellable(one for one in plan.after.members if one.number not in before),
-            "leaving": _tellable(one for one in view.ring.members if one.number not in after),
+            "joining": _identities(one for one in plan.after.members if one.number not in before),
+            "leaving": _identities(one for one in view.ring.members if one.number not in after),
             "ring_version": plan.version,
             "partitions_moved": len(plan.moves),
             "fewest_moves": plan.fewest_moves,
@@ -408,7 +409,7 @@ class Reconfiguration:
     # --- what is going on ---
 
     def transfers(self, reply: Reply) -> None:
-        """See `node.store.Store.transfers`. Members say themselves how far they are."""
+        """Reply with the stage of the current plan, and the progress that each member reports."""
         view = self._view
         transition = view.ring.transition
         document: dict[str, Any] = {
@@ -421,13 +422,7 @@ class Reconfiguration:
             return
         names = view.names
         waiting = self._plan_driver.waiting()
-        blocked = blocked_by(
-            self._view,
-            self._peers,
-            self._rings,
-            self._plan_driver.leavers_away(),
-            self._plan_driver.newcomers_are_late(),
-        )
+        blocked = self._plan_driver.obstacles()
         soon = [] if blocked else ["the next stage is about to be decided"]
         document |= {
             "stage": STAGE_NAMES[transition.stage],
@@ -453,7 +448,7 @@ class Reconfiguration:
         ask(self._peers, view.other_numbers, lambda number: StatusRequest(number, timeout_ms), timeout_ms, done)
 
     def report(self) -> dict[str, Any]:
-        """This node about its part in the plan."""
+        """Return this node's bootstrap progress in the current plan."""
         return self._plan_bootstrap.report()
 
     def _row(self, member: Member, report: dict[str, Any] | None, newcomer: bool) -> dict[str, Any]:
@@ -478,13 +473,13 @@ class Reconfiguration:
         }
 
     def _newcomers(self) -> list[int]:
-        """Who is new in any partition, whether it joins the cluster or gets more to keep."""
+        """Return the members that become a replica of any partition, whether or not they are new to the cluster."""
         joint = self._view.joint
         changes = [change for quorum in self._view.quorums for change in joint.changes(quorum.scheme)]
         return list(dict.fromkeys(number for before, after in changes for number in after if number not in before))
 
     def members(self, reply: Reply) -> None:
-        """See `node.store.Store.members`."""
+        """Reply with the members and their state, the candidates, and the former members."""
         ring = self._view.ring
         owned = tokens_by_member(ring)
         sides: dict[int, str] = {}
@@ -524,7 +519,8 @@ class Reconfiguration:
 
 
 def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
-    """`begun` with the `remedy` applied. Raises `CallerError` if transactions could still remain half-applied."""
+    """Return `begun` with the `remedy` applied. Raises `CallerError` if transactions could still remain
+    half-applied."""
     if blocked := refusal(begun, survey, remedy):
         raise CallerError(f"nothing was changed: {blocked[0]}")
     return remedied(begun, remedy)
@@ -533,7 +529,7 @@ def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterM
 def _forced_with_cost(
     present: ClusterMetadata, lost: list[int], remedy: Remedy
 ) -> tuple[ClusterMetadata, dict[str, Any]]:
-    """(the metadata after a force, its `warnings` and `losses`). Raises `CallerError`."""
+    """Return the metadata after a force, and a document with its `warnings` and `losses`. Raises `CallerError`."""
     after, warnings = forced(present, lost)
     assert after.ring.transition is not None, "a force begins a plan"
     at_risk = losses(after, after.ring.transition.before, after.ring.stopped)
@@ -545,7 +541,7 @@ def _forced_with_cost(
     return after, {"warnings": warnings, "losses": msgspec.to_builtins(at_risk)}
 
 
-def _tellable(members: Iterable[Member]) -> list[dict[str, str]]:
+def _identities(members: Iterable[Member]) -> list[dict[str, str]]:
     return [{"name": member.name, "id": member.id} for member in members]
 
 

@@ -1,7 +1,5 @@
-"""What a plan means for regions: which of them come and go, and why one must not go yet.
-
-Where there is one region before and after, nothing here has anything to say.
-"""
+"""Checks and describes what a plan means for regions: which ones join or leave, and whether a bucket would lose all of
+its."""
 
 from __future__ import annotations
 
@@ -9,11 +7,11 @@ from collections.abc import Iterator, Sequence
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Member
-from quorate.base.plain_text import operands
 from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import Side
 from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.plans.losses import bucket_argument
 from quorate.node.membership.regions import (
     RegionalLists,
     bits_of,
@@ -27,11 +25,11 @@ from quorate.node.membership.regions import (
 BUCKETS_NAMED_MAX = 3
 
 Kept = tuple[bytes, BucketProperties, list[str]]
-"""A bucket, and the regions that keep it."""
+"""A bucket's name and properties, and the regions that store it."""
 
 
 def members_in(members: Sequence[Member], region: str) -> list[Member]:
-    """All members of a region. Raises `CallerError` if there are none."""
+    """Return the members of `region`. Raises `CallerError` if there are none."""
     regions = members_by_region(members)
     if region not in regions:
         known = ", ".join(map(shown_region, regions))
@@ -40,16 +38,16 @@ def members_in(members: Sequence[Member], region: str) -> list[Member]:
 
 
 def is_renaming(ring: Ring, after: Side) -> bool:
-    """Does a member's region have another name on the side `after`?"""
+    """True if a member's region has a different name on the side `after`."""
     before = {member.number: member.region for member in ring.members}
     return any(before.get(member.number, member.region) != member.region for member in after.members)
 
 
 def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -> Side:
-    """`after`, with a first region that can decide conflicts=none buckets.
+    """Return `after` with a first region that is large enough to decide `conflicts=none` buckets.
 
-    The first region stays first unless it leaves or shrinks below their n. Then the next one with enough nodes takes
-    over, or else the largest.
+    The first region stays first unless it leaves, or shrinks below their n. It is then replaced by the next region with
+    enough nodes, or else by the largest.
     """
     counts = [found.n for found in metadata.buckets.all_properties().values() if found.serialised]
     had, sizes = sizes_of(before), sizes_of(after)
@@ -61,8 +59,10 @@ def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -
 
 
 def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stopped: bool = False) -> None:
-    """Raise `CallerError`, with the command to run first, if all regions that keep some bucket go. Where they have
-    `stopped` for good, there is nothing left to move."""
+    """Raise `CallerError`, naming the command to run first, if the plan removes all regions that store some bucket.
+
+    That is allowed if the regions have `stopped` for good, because there is then nothing left to move.
+    """
     lost = _lost(present, after, table)
     if not lost:
         return
@@ -78,12 +78,11 @@ def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stoppe
         )
     if stopped:
         return
-    which = "--defaults" if name == DEFAULTS else operands(name)
-    raise CallerError(f"{text}. First run `quorate bucket set {which} regions={target or FOLLOW}`")
+    raise CallerError(f"{text}. First run `quorate bucket set {bucket_argument(name)} regions={target or FOLLOW}`")
 
 
 def _lost(present: ClusterMetadata, after: Side, table: BucketTable) -> list[Kept]:
-    """The buckets of which all regions that keep them go."""
+    """Return the buckets whose regions all leave."""
     staying = members_by_region(after.members)
     if all(region in staying for region in members_by_region(present.ring.members)):
         return []
@@ -101,23 +100,22 @@ def _named(lost: list[bytes]) -> str:
 
 
 def check_unnamed(region: str, table: BucketTable) -> None:
-    """Raise `CallerError` if a bucket names this region, which is to get or to lose this name."""
+    """Raise `CallerError` if a bucket's `regions` include `region`, a name that a rename would add or remove."""
     for name, properties in table.all_properties().items():
         if region in properties.region_names:
-            which = "--defaults" if name == DEFAULTS else operands(name)
             raise CallerError(
-                f"a bucket names {region} as one of its regions. First run `quorate bucket set {which}"
+                f"a bucket names {region} as one of its regions. First run `quorate bucket set {bucket_argument(name)}"
                 f" regions={FOLLOW}`, and name the region again afterwards"
             )
 
 
 def buckets_elsewhere(ring: Ring, table: BucketTable, region: str) -> list[str]:
-    """The buckets that `region` does not keep."""
+    """Return the names of the buckets that `region` does not store."""
     return [_text(name) or "the defaults" for name, _, regions in _kept(ring, table) if region not in regions]
 
 
 def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> list[str]:
-    """What the operator should know about each region that comes or goes, a sentence or two each."""
+    """Return a note for the operator about each region that joins or leaves."""
     ring = present.ring
     before, then = members_by_region(ring.members), members_by_region(after.members)
     n = table.properties(DEFAULTS).n
@@ -152,9 +150,9 @@ def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> l
 
 
 def _kept(ring: Ring, table: BucketTable, with_copies: bool = False) -> Iterator[Kept]:
-    """Every bucket that has properties of its own, and the defaults, with the regions that keep them.
+    """Yield the defaults and each bucket with settings of its own, with the regions that store them.
 
-    `with_copies`: the regions with non-voting copies count too.
+    With `with_copies`, regions that keep non-voting copies count too.
     """
     regions = regions_of(ring)
     lists = RegionalLists(ring, regions)

@@ -1,10 +1,7 @@
-"""Risks: buckets that could lose acknowledged writes with a single host, and what to do about each.
+"""Finds the buckets that could lose acknowledged writes with a single host, and a remedy for each.
 
-After members were lost for good there may be fewer left than r or w of a bucket. Then its requests are refused until an
-operator lowers them or adds members, so that is said here as well.
-
-A write is acknowledged when W replicas hold it. If some partition has W replicas on one host, that host may be all that
-there is of a write. What counts as a host is the label of the members: nodes and workers on one machine share it.
+If some partition has W replicas with the same `host` label, a write may exist only on that host. Buckets whose r or w
+exceeds the number of members are reported too, because they refuse all requests.
 """
 
 from __future__ import annotations
@@ -14,49 +11,53 @@ from collections import Counter
 import msgspec
 from msgspec.structs import replace
 
-from quorate.base.plain_text import operands, shell_word
-from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, copies_for, majority
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.ring.buckets import DEFAULTS, copies_for, majority
 from quorate.dynamo.ring.schemes import Quorum, Scheme
 from quorate.node.membership.joint import JointPlacements
 from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.plans.losses import bucket_argument, shown_bucket
 from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.regions import members_by_region, nodes_of_largest, shown_region
 
 RISKS_MAX = 16
-"""Buckets that are named."""
+"""The most buckets that one report names."""
 ADD_HOST = "Add a host: `quorate start --join HOST:PEERPORT` there, then `quorate join NODE`."
 
 
 class Risk(msgspec.Struct, frozen=True):
-    """What the loss of one host could cost, of one bucket or (`bucket` null) of all that follow the defaults."""
+    """A risk to one bucket, with its remedy. If `bucket` is None, it concerns all buckets that use the defaults."""
 
     bucket: str | None
     text: str
     remedy: str
     refused: bool = False
-    """Requests are refused already, for good; `text` says why."""
+    """True if the bucket already refuses requests, and will until an operator acts."""
 
 
 def refused_for_good(metadata: ClusterMetadata) -> list[Risk]:
-    """The buckets that ask for more replicas than there are members, or will be when the plan under way has ended."""
+    """Return the buckets whose r or w exceeds the number of members, now or after the current plan."""
     ring, quorums = metadata.ring, metadata.quorums()
     left = nodes_of_largest(ring.members if ring.transition is None else ring.transition.after.members)
     found = []
-    # First those whose own r or w keeps the defaults from being lowered, last those that are to follow them again.
-    order = sorted(quorums, key=lambda name: 1 if name == DEFAULTS else 2 * (_settings(metadata, name).n is not None))
+    # Order the remedies so that each one is accepted: buckets with their own r or w, the defaults, buckets with their
+    # own n.
+    order = sorted(
+        quorums, key=lambda name: 1 if name == DEFAULTS else 2 * (metadata.buckets.settings(name).n is not None)
+    )
     for name in order:
-        quorum, settings = quorums[name], _settings(metadata, name)
+        quorum, settings = quorums[name], metadata.buckets.settings(name)
         values = [f"{what}=default" for what in ("r", "w") if getattr(settings, what) is not None]
         needed = max(quorum.r, quorum.w)
         if needed > left and (name == DEFAULTS or values or settings.n is not None):
             text = f"r={quorum.r} and w={quorum.w} need {needed} nodes, and the cluster has {left}"
-            command = f"quorate bucket set {_argument(name)} {' '.join(['n=default', *values])}"
-            found.append(Risk(_shown(name), text, f"Run `{command}`, or add a node.", refused=True))
+            command = f"quorate bucket set {bucket_argument(name)} {' '.join(['n=default', *values])}"
+            found.append(Risk(shown_bucket(name), text, f"Run `{command}`, or add a node.", refused=True))
     return found
 
 
 def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
-    """What the loss of one host could cost, by the ring of `placements`."""
+    """Return the buckets that refuse requests, or could lose acknowledged writes with one host."""
     ring = metadata.ring
     host_of = {member.number: member.host for member in ring.members}
     region_of = {member.number: member.region for member in ring.members}
@@ -68,14 +69,14 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
     refused = {risk.bucket: True for risk in found}
     quorums = metadata.quorums()
     for name, quorum in quorums.items():
-        if (name != DEFAULTS and quorum == quorums[DEFAULTS]) or _shown(name) in refused:
+        if (name != DEFAULTS and quorum == quorums[DEFAULTS]) or shown_bucket(name) in refused:
             continue
         scheme = quorum.scheme
         if scheme not in crowds:
             crowds[scheme] = max(
                 (_most_on_one_host(found, scheme, host_of), region)
                 for found, region in zip(seen, regions, strict=True)
-                # Elsewhere, nodes use the replicas of another region.
+                # Skip the regions that use another region's replicas.
                 if region_of[found.of(0, scheme).replicas[0]] == region
             )
         crowd, region = crowds[scheme]
@@ -94,29 +95,14 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
 
 
 def _most_on_one_host(placements: JointPlacements, scheme: Scheme, host_of: dict[int, str]) -> int:
-    """Of the replicas of any partition that are read."""
+    """Return the largest number of one partition's read replicas that share a host."""
     placed = {placements.of(partition, scheme).replicas: True for partition in range(placements.ring.partitions)}
     return max(max(Counter(host_of[number] for number in replicas).values()) for replicas in placed)
 
 
-def _settings(metadata: ClusterMetadata, name: bytes) -> BucketSettings:
-    """What was set for this bucket, or for all."""
-    table = metadata.buckets
-    return table.defaults if name == DEFAULTS else table.buckets.get(name, NOTHING_SET)
-
-
-def _shown(name: bytes) -> str | None:
-    return None if name == DEFAULTS else name.decode(errors="backslashreplace")
-
-
-def _argument(name: bytes) -> str:
-    """How `quorate bucket set` is told which bucket is meant."""
-    return "--defaults" if name == DEFAULTS else operands(name)
-
-
 def _risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts: int, copies: int) -> Risk:
-    """`copies`: what n is if nobody sets it."""
-    bucket, which = _shown(name), _argument(name)
+    """Describe the risk to a bucket that has `crowd` replicas on one host. `copies` is the default n."""
+    bucket, which = shown_bucket(name), bucket_argument(name)
     n, w = quorum.n, quorum.w
     if changes:
         text = "copies are still being made"

@@ -1,17 +1,13 @@
-"""Succession: which metadata follow the present ones, when members or buckets' properties change.
+"""Derives the next cluster metadata when members or bucket properties change.
 
-The ring's own part of it is in `transition.py`. Here the buckets' n, r and w go with it through the same stages, since
-`advance.py` proves of both together that no acknowledged write is missed:
+A bucket's n, r and w pass through the same stages as the ring, because `advance` proves both safe together:
 
-    nothing of n, r and w changes     one version; also while a plan is under way
-    they change for some bucket       a plan whose sides have the same members and owners, and other properties
-    members come, and `copies` rises  one plan for both, so that data moves once
-    `conflicts` changes, with data    a plan of the same kind (`node.buckets.conversion_rules`)
+    n, r and w stay the same          one new version, even during a plan
+    they change for some bucket       a plan with the same members on both sides
+    new hosts raise the default n     one plan for both changes, so that data moves once
+    `conflicts` changes, with data    a plan (`node.buckets.conversion_rules`)
 
-So whatever was asked for, an operator sees one kind of plan, and can abort it while it reads the side before.
-
-Rejected: to skip the stages for buckets that hold nothing (only asking all members could tell, and a write may be under
-way): they are passed in a few round trips instead, since there is nothing to compare.
+Empty buckets pass through the stages too, because a write to them may be in flight. That takes only a few round trips.
 """
 
 from __future__ import annotations
@@ -36,21 +32,22 @@ from quorate.node.membership.regions import check_regions, members_by_region
 from quorate.node.membership.workers import by_host
 
 UNDER_WAY = "n, r and w cannot be changed while plan"
-"""How a refusal begins that only has to do with the moment."""
+"""The start of the error for a change that has to wait for the current plan."""
 
 
 Wished = Callable[[Sequence[Quorum]], Plan]
-"""The plan that makes a change, if buckets have these quorums after it."""
+"""Builds the plan for an operator's change, given the quorums that buckets will have after it."""
 
 
 def hosts_of(members: Sequence[Member]) -> int:
-    """How many hosts count for `BucketTable.copies`: all workers of a machine are one, every other node is one. Of
-    several regions, the largest counts."""
+    """Count the hosts that determine the default n. A machine's workers count as one. With several regions, the largest
+    counts."""
     return max(len(by_host(found, lambda one: (one.name, one.host))) for found in members_by_region(members).values())
 
 
 def plan_with_copies(present: ClusterMetadata, wished: Wished) -> tuple[Plan, BucketTable]:
-    """(the plan, the bucket table after it): more hosts bring more copies. Raises `CallerError`."""
+    """Return the plan and the bucket table after it, in which the default n rises if hosts are added. Raises
+    `CallerError`."""
     plan, table = wished(quorums(present)), present.buckets
     copies = copies_for(hosts_of(plan.after.members))
     if copies <= table.copies:
@@ -60,8 +57,10 @@ def plan_with_copies(present: ClusterMetadata, wished: Wished) -> tuple[Plan, Bu
 
 
 def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
-    """What buckets declare after `changes` to one of them, or to the `DEFAULTS`. If these are to follow the number of
-    hosts again, that is the present one, also where hosts have left. Raises `CallerError`."""
+    """Return the bucket table after applying `changes` to a bucket or to `DEFAULTS`. Raises `CallerError`.
+
+    Resetting the default n recomputes it from the current number of hosts, which may lower it.
+    """
     table = present.buckets
     if bucket == DEFAULTS and changes.get("n") == FOLLOW:
         table = replace(table, copies=copies_for(hosts_of(present.ring.members)))
@@ -69,16 +68,16 @@ def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, 
 
 
 def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> ClusterMetadata:
-    """What follows when `plan` is begun, after which `buckets` holds. Raises `CallerError`."""
+    """Return the metadata that begins `plan`, which ends with the bucket table `buckets`. Raises `CallerError`."""
     wanted = replace(present, buckets=buckets, former=present.buckets)
     changes = _has_sides(wanted)
     if is_renaming(present.ring, plan.after):
-        # Two sides would take the old and the new name for two regions, and move clients between them.
+        # With two sides, the old and the new name would look like two regions, and clients would move between them.
         return replace(present, ring=steady_ring(present.ring, plan.after))
     plan = replace(plan, after=with_deciding_region(wanted, side_of(present.ring), plan.after))
-    # Where several regions decide together, one that comes or goes changes what a majority is.
+    # Where several regions decide together, adding or removing one changes the size of a majority.
     begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
-    check_regions(begun.ring.members)  # Those of both sides share the bits of a scheme.
+    check_regions(begun.ring.members)  # The regions of both sides must fit in a scheme.
     ring = connecting(start(present.ring, plan, staged=_has_sides(begun) or _changes_first(begun)))
     return _bootstrap_next_first(
         replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
@@ -86,13 +85,14 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
 
 
 def _changes_first(begun: ClusterMetadata) -> bool:
-    """True if the plan moves the turns of commands that take data to another region."""
+    """True if the plan makes another region the first one of some bucket, which moves that bucket's leases."""
     placements = JointPlacements(begun.ring)
     return any(placements.changes_first(one.scheme) for one in quorums(begun))
 
 
 def _bootstrap_next_first(begun: ClusterMetadata) -> ClusterMetadata:
-    """The plan stores this rule, because a plan that an old release began must end without it."""
+    """Set `Transition.fills_next_first` if the plan needs it. It is stored, because plans begun by older releases lack
+    it."""
     transition = begun.ring.transition
     if transition is None or not _changes_first(begun):
         return begun
@@ -100,35 +100,33 @@ def _bootstrap_next_first(begun: ClusterMetadata) -> ClusterMetadata:
 
 
 def _has_sides(metadata: ClusterMetadata) -> bool:
-    """Is n, r or w of any bucket, or where it is kept, another one before and after?"""
+    """True if the plan changes any bucket's n, r, w or regions."""
     return any(quorum.former is not None for quorum in quorums(metadata))
 
 
 def with_buckets(present: ClusterMetadata, buckets: BucketTable) -> ClusterMetadata:
-    """What follows when `buckets` is asked for: it holds with the next version, or a plan begins that leads there.
+    """Return the next metadata for the bucket table `buckets`: a single new version, or a plan if a quorum changes.
 
-    Raises `CallerError` if it takes a plan while one is under way.
+    Raises `CallerError` if that needs a plan while another is under way.
     """
-    ring = present.ring
-    wanted = replace(present, ring=replace(ring, version=ring.version + 1), buckets=buckets)
+    wanted = replace(present.next_version(), buckets=buckets)
     return _planned(present, buckets, present.buckets) if _differ(present, wanted) else wanted
 
 
 def converting(present: ClusterMetadata, buckets: BucketTable, bucket: bytes) -> ClusterMetadata:
-    """The plan that leads to `buckets`, in which `bucket` has another `conflicts`. Raises `CallerError`."""
+    """Return the metadata that begins the plan to convert `bucket` to another `conflicts`. Raises `CallerError`."""
     return _planned(present, buckets, replace(present.buckets, converts=bucket))
 
 
 def switch_begun(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
-    """The next version, in which `bucket` is `switching`."""
-    ring = replace(present.ring, version=present.ring.version + 1)
-    return replace(present, ring=ring, used_switching={bucket: ring.version, **present.switching})
+    """Return the next metadata, in which the empty `bucket` is marked as changing its `conflicts`."""
+    return replace(present.next_version(), used_switching={bucket: present.ring.version + 1, **present.switching})
 
 
 def switch_ended(present: ClusterMetadata, bucket: bytes, since: int, buckets: BucketTable | None) -> ClusterMetadata:
-    """The next version, in which the switch that began at version `since` has led to `buckets`, or (None) to nothing.
+    """Return the next metadata, which ends the switch of `bucket` that began at version `since`.
 
-    Raises `CallerError` if it has ended already.
+    `buckets` is the new table, or None to cancel the switch. Raises `CallerError` if it has ended already.
     """
     if present.switching.get(bucket) != since:
         raise CallerError("conflicts was changed at the same time; repeat the command")
@@ -137,7 +135,7 @@ def switch_ended(present: ClusterMetadata, bucket: bytes, since: int, buckets: B
 
 
 def converted_bucket(metadata: ClusterMetadata) -> bytes | None:
-    """The bucket, or `DEFAULTS`, that keeps its old `conflicts` until the plan under way has converted it."""
+    """Return the bucket (or `DEFAULTS`) whose `conflicts` the current plan is converting, or None."""
     transition, former = metadata.ring.transition, metadata.former
     if transition is None or former is None or former.converts is msgspec.UNSET or not transition.reads_before:
         return None
@@ -145,7 +143,7 @@ def converted_bucket(metadata: ClusterMetadata) -> bytes | None:
 
 
 def check_beside_conversion(present: ClusterMetadata, buckets: BucketTable) -> None:
-    """Raise `CallerError` if `buckets` would disturb the conversion under way, or the return from it."""
+    """Raise `CallerError` if `buckets` changes `conflicts` or `strict` in a way that affects the current conversion."""
     converted, transition = converted_bucket(present), present.ring.transition
     if converted is None or transition is None:
         return
@@ -160,7 +158,7 @@ def _under_way(plan: str, more: str = "") -> CallerError:
 
 
 def _planned(present: ClusterMetadata, buckets: BucketTable, former: BucketTable) -> ClusterMetadata:
-    """The first stage of a plan that changes only buckets. Raises `CallerError` if another plan is under way."""
+    """Return the first stage of a plan that changes only buckets. Raises `CallerError` if another plan is under way."""
     ring = present.ring
     if ring.transition is not None:
         raise _under_way(ring.transition.plan, "" if former.converts is msgspec.UNSET else "conflicts, ")
@@ -171,7 +169,7 @@ def _planned(present: ClusterMetadata, buckets: BucketTable, former: BucketTable
 
 
 def advanced(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int = 1) -> ClusterMetadata:
-    """The next stage of the plan under way, or its end; `away` and `wall_ms` as for `next_stage`."""
+    """Return the metadata for the next stage of the current plan. `away` and `wall_ms` are passed to `next_stage`."""
     ring = next_stage(present.ring, away, wall_ms)
     after = replace(present, ring=ring, former=present.former if ring.transition is not None else None)
     switches = converted_bucket(present) is not None and converted_bucket(after) is None
@@ -181,14 +179,15 @@ def advanced(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int 
 
 
 def taken_back(present: ClusterMetadata) -> ClusterMetadata:
-    """The plan under way is aborted. Raises `CallerError` if there is none, or it has gone too far."""
+    """Return the metadata that aborts the current plan. Raises `CallerError` if there is none, or it has gone too
+    far."""
     return replace(present, ring=abort(present.ring), buckets=present.read_table(), former=None)
 
 
 def forced(present: ClusterMetadata, lost: Sequence[int]) -> tuple[ClusterMetadata, list[str]]:
-    """(what an operator's force leads to, what is lost with it); see `plan_force`. Raises `CallerError`.
+    """Return the metadata after `quorate force`, and warnings about lost data. Raises `CallerError`.
 
-    A plan under way ends with the side that is read, so a change of properties does too.
+    A plan that is under way ends on the side that is read, including its changes to buckets.
     """
     table = present.read_table()
     ring, warnings = plan_force(present.ring, lost, quorums(replace(present, buckets=table, former=None)))
@@ -199,11 +198,11 @@ def forced(present: ClusterMetadata, lost: Sequence[int]) -> tuple[ClusterMetada
 
 
 def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
-    """Raise `CallerError` if n, r or w of a bucket change otherwise than by a plan from its beginning to its end: the
-    proof in `advance.py` rests on it."""
+    """Raise `CallerError` if a bucket's n, r or w changes other than through a complete plan, which `advance` relies
+    on."""
     was, now = before.ring.transition, after.ring.transition
     if freed := set(before.bucket_epochs.closed or ()) - after.bucket_epochs.buckets.keys():
-        # No member holds anything of these buckets, so there is nothing to move.
+        # No member holds data of these buckets, so their quorums may change freely.
         kept = {name: one for name, one in before.buckets.buckets.items() if name not in freed}
         kept |= {name: one for name, one in after.buckets.buckets.items() if name in freed}
         before = replace(before, buckets=replace(before.buckets, buckets=kept))
@@ -218,8 +217,7 @@ def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
 
 
 def _differ(one: ClusterMetadata, other: ClusterMetadata) -> bool:
-    """Has any bucket another n, r or w in the one than in the other, on either side? They have the same ring: with
-    another one, the same properties can come to other replicas."""
+    """True if any bucket's quorum differs between the two metadata, which must have the same ring."""
     mine, theirs = one.quorums(), other.quorums()
     return any(_quorum(mine, name) != _quorum(theirs, name) for name in {**mine, **theirs})
 
