@@ -106,6 +106,15 @@ class Dispatch:
             operation.on_reply(member, message)
 
 
+def ignoring_age(handler: Callable[[int, Any], object]) -> Handler:
+    """Wrap `handler(member, message)` for a message that has no deadline."""
+
+    def handle(member: int, message: Any, age_ms: float) -> None:
+        handler(member, message)
+
+    return handle
+
+
 def _own_check(check: Callable[[Any, Checks], None], checks: Checks) -> Check:
     return lambda message: check(message, checks)
 

@@ -53,15 +53,15 @@ def find_reachable(
     ask(peers, others, lambda number: ReachableAsk(number, TIMEOUT_MS, list(members)), TIMEOUT_MS, told)
 
 
-def on_reachable_ask(ports: Ports, peers: Peers, member: int, message: ReachableAsk) -> None:
-    """Probe the members that `message` lists, and reply with those that answered."""
-    if len(message.members) > MEMBERS_MAX:
-        raise PeerError(f"a peer asked for {len(message.members)} members at once")
-    _probe(
-        peers,
-        message.members,
-        lambda answering: ports.transport.send(member, ReachableReply(message.id, answering)),
-    )
+def answer_reachable_asks(peers: Peers) -> None:
+    """Register the handlers with which this node probes members on behalf of others."""
+
+    def on_ask(member: int, message: ReachableAsk, age_ms: float) -> None:
+        if len(message.members) > MEMBERS_MAX:
+            raise PeerError(f"a peer asked for {len(message.members)} members at once")
+        _probe(peers, message.members, lambda answering: peers.send(member, ReachableReply(message.id, answering)))
+
+    peers.dispatch.register({ReachableAsk: on_ask, ReachableReply: peers.dispatch.on_reply})
 
 
 def _probe(peers: Peers, members: Collection[int], done: Callable[[list[int]], object]) -> None:

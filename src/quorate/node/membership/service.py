@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
-from quorate.base.errors import PeerError
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.net.dispatch import Handler, ignoring_age
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.buckets.conversion import Conversion
 from quorate.node.buckets.epoch_changes import BucketEpochChanges
@@ -21,16 +20,15 @@ from quorate.node.membership.candidates import Candidates
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.departure import Departure
 from quorate.node.membership.level_changes import LevelChanges
-from quorate.node.membership.messages import ReachableAsk, ReachableReply, StandingAsk, StandingReply
-from quorate.node.membership.metadata import of_value
-from quorate.node.membership.paxos import protocol as consensus
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.forks import RingForks
+from quorate.node.membership.paxos.handlers import register_paxos
 from quorate.node.membership.paxos.voter_recovery import VoterRecovery
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
-from quorate.node.membership.plans.driver import UNASKED, PlanDriver
+from quorate.node.membership.plans.driver import PlanDriver
+from quorate.node.membership.plans.progress import Progress
 from quorate.node.membership.plans.reconfiguration import Reconfiguration
-from quorate.node.membership.reachable_members import on_reachable_ask
+from quorate.node.membership.reachable_members import answer_reachable_asks
 from quorate.node.membership.secret_rotation import SecretRotation
 from quorate.node.membership.view import NodeView
 from quorate.node.peers.peers import NodePeers
@@ -43,8 +41,6 @@ from quorate.node.users.changes import UserChanges
 LINGER_MAX_MS: Final = 1_800_000.0
 """How long a member that left through a plan may stay connected to hand over its hints. A member that was removed while
 unreachable may connect at any time."""
-
-Handler = Callable[[int, Any, float], None]
 
 
 class RingService:
@@ -101,8 +97,9 @@ class RingService:
         self.candidates = Candidates(ports, view, peers, rings)
         self._survey = TraceSurvey(ports, view, peers, storage, bootstrap, gossip.facts_of)
         self._emptied = EmptiedCheck(ports, view, peers, rings, storage, bootstrap)
+        self.progress = Progress(ports, peers, rings, self.candidates, gossip, self.plan_bootstrap, driver)
         self.reconfiguration = Reconfiguration(
-            ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_bootstrap, driver, self._survey
+            ports, view, peers, rings, decisions, self.candidates, self.progress, self._survey
         )
         self.buckets = BucketChanges(ports, view, peers, rings, decisions, scanner, storage.hints, self._survey)
         self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
@@ -112,7 +109,8 @@ class RingService:
         rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
         self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)
         rings.on_adopted, rings.on_connection = self._on_ring, self._emptied.on_connected
-        self._add_checks()
+        register_paxos(peers.dispatch, rings, decisions, self._recovery)
+        answer_reachable_asks(peers)
 
     def start(self) -> None:
         self._emptied.start()
@@ -158,56 +156,8 @@ class RingService:
         return removed_lately or any(self._ports.transport.connected(number) for number in self._guests)
 
     def handlers(self, on_reply: Handler) -> dict[type, Handler]:
-        """Return the handlers of the membership messages. These have no deadlines, so most ignore a message's age."""
-
-        def plain(handler: Callable[[int, Any], None]) -> Handler:
-            return lambda member, message, age_ms: handler(member, message)
-
-        rings, decisions, recovery = self._rings, self.decisions, self._recovery
-        voted = plain(decisions.on_reply)
-        return {
-            consensus.Prepare: plain(decisions.on_prepare),
-            consensus.Accept: plain(decisions.on_accept),
-            consensus.Promise: voted,
-            consensus.Assent: voted,
-            consensus.Refusal: voted,
-            consensus.Announcement: plain(rings.on_announcement),
-            consensus.RingAsk: plain(rings.on_ring_ask),
-            consensus.RecoveryQuestion: plain(recovery.on_question),
-            consensus.RecoveryAnswer: plain(recovery.on_answer),
-            **self.gossip.handlers(),
-            StandingAsk: plain(self._plan_driver.on_ask),
-            StandingReply: self._on_standing(on_reply),
-            ReachableAsk: plain(lambda member, message: on_reachable_ask(self._ports, self._peers, member, message)),
-            ReachableReply: on_reply,
-            TracesAsk: plain(self._survey.on_ask),
-            TracesReply: on_reply,
-        }
-
-    # --- inside ---
-
-    def _add_checks(self) -> None:
-        """Validate the rings inside messages on arrival. The messages cannot do that: to Paxos, a ring is opaque."""
-        add, check = self._peers.dispatch.add_check, self._check_rings
-        add(consensus.Prepare, lambda message: check(message.catch_up))
-        add(consensus.Accept, lambda message: check(message.value, message.catch_up))
-        add(consensus.Promise, lambda message: check(message.accepted and message.accepted.value))
-        for kind in (consensus.Refusal, consensus.Announcement, consensus.RecoveryAnswer):
-            add(kind, lambda message: check(message.ring))
-
-    def _check_rings(self, *rings: consensus.RingValue | None) -> None:
-        for ring in rings:
-            if ring is not None and of_value(ring).ring.partitions != self._view.ring.partitions:
-                raise PeerError("a peer sent a ring with another number of partitions, which never changes")
-
-    def _on_standing(self, on_reply: Handler) -> Handler:
-        def handle(member: int, message: StandingReply, age_ms: float) -> None:
-            if message.id == UNASKED:
-                self._plan_driver.on_report(member, message)
-            else:
-                on_reply(member, message, age_ms)
-
-        return handle
+        """Return the handlers of the messages that the parts do not register themselves."""
+        return {**self.gossip.handlers(), TracesAsk: ignoring_age(self._survey.on_ask), TracesReply: on_reply}
 
     def _on_ring(self) -> None:
         """Tell all parts that the node has switched to a newer ring."""
@@ -261,7 +211,7 @@ class RingService:
         if self._lingering:
             self._ports.scheduler.call_later(LINGER_MAX_MS, self._set_members)
 
-    def _on_filled(self, rank: RingRank) -> None:
+    def _on_filled(self, rank: tuple[int, int]) -> None:
         self.gossip.filled = rank
         self.gossip.on_ring()
         self._plan_driver.report()

@@ -61,7 +61,7 @@ class Clocks:
         self._view.set_wrong_clock(wrong)
 
     def _judge(self) -> tuple[str, str]:
-        """Return the reason why this clock is wrong, and a warning if clocks differ without a verdict. Both may be ""."""
+        """Return why this clock is wrong, and a warning if clocks differ without a verdict. Either may be empty."""
         offsets_ms, hosts = self._offsets_ms()
         skew_ms, needed = self._ports.options.clock_skew_max_ms, majority(hosts)
         far_ms = sorted([offset_ms for offset_ms in offsets_ms if abs(offset_ms) > skew_ms])
@@ -89,7 +89,7 @@ class Clocks:
 
 
 def _shared_offset_ms(offsets_ms: list[float], skew_ms: int, needed: int) -> float:
-    """Return an offset on which `needed` of the sorted `offsets_ms` agree to within `skew_ms`, or 0 if there is none."""
+    """Return an offset on which `needed` of the sorted `offsets_ms` agree to within `skew_ms`, or else 0."""
     groups = zip(offsets_ms, offsets_ms[needed - 1 :], strict=False)
     return max((lowest for lowest, highest in groups if highest <= lowest + skew_ms), default=0.0)
 

@@ -101,6 +101,7 @@ class PlanDriver:
         self._soon = False
         self._reported: dict[int, StandingReply] = {}
         """The members' latest reports on the current plan."""
+        peers.dispatch.register({StandingAsk: self._on_ask, StandingReply: self._on_standing})
 
     def start(self) -> None:
         self._tick()
@@ -126,9 +127,11 @@ class PlanDriver:
         elif first:
             self._ports.transport.send(first, self._standing(UNASKED))
 
-    def on_report(self, member: int, message: StandingReply) -> None:
-        """Record a member's report that it has adopted a ring or finished its bootstrap, and check the plan soon."""
-        if member in self._view.names:
+    def _on_standing(self, member: int, message: StandingReply, age_ms: float) -> None:
+        """Handle an answer to a `StandingAsk`, or a member's own report of its progress."""
+        if message.id != UNASKED:
+            self._peers.dispatch.on_reply(member, message, age_ms)
+        elif member in self._view.names:
             self._reported[member] = message
             self._look_soon()
 
@@ -150,7 +153,7 @@ class PlanDriver:
         barred = Waiting("remedy", self._barring, len(self._barring), 0) if self._barring else None
         return self._judge({}) or barred
 
-    def on_ask(self, member: int, message: StandingAsk) -> None:
+    def _on_ask(self, member: int, message: StandingAsk, age_ms: float) -> None:
         standing = self._standing(message.id)
         self._ports.transport.send(member, replace(standing, filled=BARRED) if self._emptied.bars_plan() else standing)
 
@@ -182,7 +185,7 @@ class PlanDriver:
         if waiting is None and self._view.converting is not None and joint.transition is not None:
             walking = tuple(number for number in self._view.names if filled.get(number) != joint.transition.began)
             if walking:
-                return Waiting("transfer", walking, len(walking), self._view.ring.partitions)
+                return Waiting("filling", walking, len(walking), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
             return readers_away(joint, down, quorums)
         return waiting

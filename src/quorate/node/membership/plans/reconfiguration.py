@@ -1,4 +1,4 @@
-"""The operator's commands for membership: plan, commit, abort, force, transfers and members.
+"""The operator's commands for membership: plan, commit, abort and force.
 
 `plan` only shows what a change would do. `commit` computes the plan again on the current ring, and begins it only if it
 has the id that was shown. After that, `driver` moves it through its stages on any member.
@@ -19,20 +19,15 @@ from quorate.base.failure import Failure
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
-from quorate.dynamo.gossip.gather import Answers, ask
-from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum, scheme_of
-from quorate.dynamo.ring.transition import Stage, StagedRing, side_of
+from quorate.dynamo.ring.transition import StagedRing, side_of
 from quorate.net.waits import run
-from quorate.node.buckets.bucket_changes import changing
 from quorate.node.membership.candidates import Candidates, as_member
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
-from quorate.node.membership.plans.bootstrap import PlanBootstrap
-from quorate.node.membership.plans.driver import PlanDriver
 from quorate.node.membership.plans.losses import displacement_warnings, loss_warnings, losses
 from quorate.node.membership.plans.obstacles import no_majority, obstructs, removal_of
 from quorate.node.membership.plans.plan import (
@@ -44,16 +39,14 @@ from quorate.node.membership.plans.plan import (
     plan_replace,
     plan_weight,
 )
+from quorate.node.membership.plans.progress import Progress
 from quorate.node.membership.plans.region_changes import check_kept, check_unnamed, consequences, members_in
 from quorate.node.membership.plans.risks import refused_for_good
 from quorate.node.membership.plans.stages import move_member
 from quorate.node.membership.plans.succession import forced, plan_with_copies, started, taken_back
 from quorate.node.membership.reachable_members import Present, find_reachable
-from quorate.node.membership.regions import tokens_by_member
 from quorate.node.membership.view import NodeView
 from quorate.node.membership.workers import called
-from quorate.node.repair.anti_entropy import ranges_text
-from quorate.node.reports.messages import StatusRequest
 from quorate.node.store import Admin, MembershipChange, Remedy
 from quorate.node.transactions.partial_transactions import Survey, refusal, remedied, remedy_warnings
 from quorate.node.transactions.trace_survey import TraceSurvey
@@ -63,7 +56,6 @@ log = logging.getLogger(__name__)
 Reply = Callable[[Admin | Failure], None]
 
 MOVE_RETRY_MS: Final = 5_000.0
-STAGE_NAMES: Final = {Stage.CONNECT: "connect", Stage.READ_OLD: "read old", Stage.READ_NEW: "read new"}
 
 
 class Reconfiguration:
@@ -77,9 +69,7 @@ class Reconfiguration:
         rings: CurrentRing,
         decisions: RingDecisions,
         candidates: Candidates,
-        gossip: GossipRounds,
-        plan_bootstrap: PlanBootstrap,
-        plan_driver: PlanDriver,
+        progress: Progress,
         survey: TraceSurvey,
     ) -> None:
         self._ports = ports
@@ -88,9 +78,7 @@ class Reconfiguration:
         self._rings = rings
         self._decisions = decisions
         self._candidates = candidates
-        self._gossip = gossip
-        self._plan_bootstrap = plan_bootstrap
-        self._plan_driver = plan_driver
+        self._progress = progress
         self._survey = survey
 
     # --- commands ---
@@ -282,7 +270,7 @@ class Reconfiguration:
         if failure is not None:
             reply(failure)
         else:
-            self.transfers(reply)
+            self._progress.transfers(reply)
 
     # --- plans ---
 
@@ -406,116 +394,14 @@ class Reconfiguration:
             **({"consequences": regional} if regional else {}),
         }
 
-    # --- what is going on ---
-
     def transfers(self, reply: Reply) -> None:
-        """Reply with the stage of the current plan, and the progress that each member reports."""
-        view = self._view
-        transition = view.ring.transition
-        document: dict[str, Any] = {
-            "ring_version": view.version,
-            "forced": self._rings.chain.confirmed.forced,
-            "plan": transition.plan if transition is not None else None,
-        }
-        if transition is None:
-            reply(Admin(document))
-            return
-        names = view.names
-        waiting = self._plan_driver.waiting()
-        blocked = self._plan_driver.obstacles()
-        soon = [] if blocked else ["the next stage is about to be decided"]
-        document |= {
-            "stage": STAGE_NAMES[transition.stage],
-            "began_version": transition.began,
-            "joining": [names[number] for number in transition.joining],
-            "leaving": [names[number] for number in transition.leaving],
-            "stopped": [names[number] for number in transition.stopped],
-            "buckets": changing(view.metadata),
-            "waiting": [waiting.text(names)] if waiting is not None else soon,
-            "blocked": blocked,
-        }
-
-        def done(answers: Answers) -> None:
-            reports = {member: _report_of(answer) for member, answer in answers.items()}
-            reports[self._ports.number] = {"transfer": self.report()}
-            needy = self._newcomers()
-            document["members"] = [
-                self._row(member, reports.get(member.number), member.number in needy) for member in view.ring.members
-            ]
-            reply(Admin(document))
-
-        timeout_ms = self._ports.options.request_timeout_ms // 2
-        ask(self._peers, view.other_numbers, lambda number: StatusRequest(number, timeout_ms), timeout_ms, done)
-
-    def report(self) -> dict[str, Any]:
-        """Return this node's bootstrap progress in the current plan."""
-        return self._plan_bootstrap.report()
-
-    def _row(self, member: Member, report: dict[str, Any] | None, newcomer: bool) -> dict[str, Any]:
-        transition = self._view.ring.transition
-        facts = self._gossip.facts_of(member.number)
-        own: dict[str, Any] = (report or {}).get("transfer") or {}
-        waits = [{**row, "partitions": ranges_text(row["partitions"])} for row in own.get("waits_for", [])]
-        if report is None and transition is not None:
-            waits = [{"partitions": "", "members": [member.name], "reason": "it does not answer"}]
-        needs = bool(own.get("partitions")) or newcomer
-        began = transition.began if transition is not None else 0
-        return {
-            "name": member.name,
-            "confirmed": facts.confirmed[1] if facts is not None else None,
-            "filled": (facts is not None and facts.filled[1] == began) if needs else None,
-            **{
-                field: own.get(field, 0)
-                for field in ("partitions", "partitions_left", "received_records", "received_bytes", "bytes_per_s")
-            },
-            "seconds_left": own.get("seconds_left"),
-            "waits_for": waits,
-        }
-
-    def _newcomers(self) -> list[int]:
-        """Return the members that become a replica of any partition, whether or not they are new to the cluster."""
-        joint = self._view.joint
-        changes = [change for quorum in self._view.quorums for change in joint.changes(quorum.scheme)]
-        return list(dict.fromkeys(number for before, after in changes for number in after if number not in before))
+        self._progress.transfers(reply)
 
     def members(self, reply: Reply) -> None:
-        """Reply with the members and their state, the candidates, and the former members."""
-        ring = self._view.ring
-        owned = tokens_by_member(ring)
-        sides: dict[int, str] = {}
-        if ring.transition is not None:
-            sides |= dict.fromkeys(ring.transition.joining, "joins")
-            sides |= dict.fromkeys(ring.transition.leaving, "leaves")
-        reply(
-            Admin(
-                {
-                    "ring_version": ring.version,
-                    "members": [
-                        self._member_row(member, owned[member.number], sides.get(member.number, "stays"))
-                        for member in ring.members
-                    ],
-                    "candidates": self._candidates.rows(),
-                    "departed": [{"number": gone.number, "id": gone.id} for gone in ring.departed],
-                }
-            )
-        )
+        self._progress.members(reply)
 
-    def _member_row(self, member: Member, owns: int, side: str) -> dict[str, Any]:
-        facts = self._gossip.facts_of(member.number)
-        state, reason = "up", ""
-        if member.number != self._ports.number:
-            opinion = self._peers.detector.view(member.number, self._ports.clock.monotonic_ms())
-            state, reason = opinion.state, opinion.reason
-        return {
-            **msgspec.to_builtins(member),
-            "owns": owns,
-            "state": state,
-            "reason": reason,
-            "side": side,
-            "confirmed": facts.confirmed[1] if facts is not None else None,
-            "software": facts.software if facts is not None else None,
-            "wire_version": facts.wire_version if facts is not None else None,
-        }
+    def report(self) -> dict[str, Any]:
+        return self._progress.report()
 
 
 def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
@@ -543,8 +429,3 @@ def _forced_with_cost(
 
 def _identities(members: Iterable[Member]) -> list[dict[str, str]]:
     return [{"name": member.name, "id": member.id} for member in members]
-
-
-def _report_of(answer: Any) -> dict[str, Any]:
-    report: dict[str, Any] = msgspec.json.decode(answer.report)
-    return report

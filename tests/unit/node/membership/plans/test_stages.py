@@ -254,8 +254,8 @@ def test_what_is_waited_for_is_said() -> None:
 @pytest.mark.parametrize(
     ("waiting", "text"),
     [
-        (Waiting("transfer", (3,), 1, 7), "7 partitions wait until n3 holds all that the replicas before hold"),
-        (Waiting("transfer", (3, 5), 2, 7), "7 partitions wait until n3, n5 hold all that the replicas before hold"),
+        (Waiting("filling", (3,), 1, 7), "7 partitions wait until n3 holds all that the replicas before hold"),
+        (Waiting("filling", (3, 5), 2, 7), "7 partitions wait until n3, n5 hold all that the replicas before hold"),
         (Waiting("confirmation", (3,), 1, 7), "7 partitions wait until n3 confirms the ring"),
         (Waiting("confirmation", (3, 5), 2, 1), "1 partition waits until n3, n5 confirm the ring"),
         (Waiting("confirmation", (3, 4, 5), 2, 7), "7 partitions wait until 2 of n3, n4, n5 confirm the ring"),
