@@ -179,8 +179,7 @@ def _restore(
         if merge:
             whole.check_merge(begin, holds_writes=hold_writes is not False)
         later = _properties(job, empty, begin, replace, node, password)
-        held = _buckets_to_hold(job, node, password) if merge else []
-        if held and hold_writes is None:
+        if merge and hold_writes is None and (held := _buckets_to_hold(job, node, password)):
             stack.enter_context(writes_held(members, password, held))
             # Check again, because a client may have written before the hold began.
             whole.check_merge(begin, holds_writes=True)

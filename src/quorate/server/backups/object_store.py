@@ -123,7 +123,10 @@ class ObjectStore:
     def _store(self) -> S3Store:
         # Without these variables, the library would ask a cloud's metadata service, on whatever network this is.
         if not all(map(os.environ.get, _CREDENTIALS[:2])):
-            raise CallerError(f"{self} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment")
+            raise CallerError(
+                f"{self} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment. To write a backup, "
+                "every node must be started with them"
+            )
         from obstore.store import S3Store  # noqa: PLC0415 - an optional dependency
 
         endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL") or ""
