@@ -1,4 +1,4 @@
-"""A connection between two processes: two sides that open and close each for itself."""
+"""A simulated connection between two processes. Each side opens and closes independently."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CLOSED: Final = 2
 
 
 class Connection:
-    """`state`, `transports` and the age of frames are by member number."""
+    """The two sides of one connection. `state` and `transports` are indexed by member number."""
 
     __slots__ = ("_ages", "heard_ms", "state", "transports")
 
@@ -24,15 +24,16 @@ class Connection:
         self.transports = transports
         self.state = dict.fromkeys(transports, OPENING)
         self.heard_ms = {number: transport.clock.monotonic_ms() for number, transport in transports.items()}
-        """When each side last got a frame, by its own monotonic clock."""
+        """When each side last received a frame, by its own monotonic clock."""
         self._ages = {number: FrameAge() for number in transports}
 
     def stands_between(self, first: SimTransport, second: SimTransport) -> bool:
-        """Both sides are up (or coming up), and between these very incarnations of the two members."""
+        """True if the connection joins exactly these two processes, and neither side has closed it."""
         ends = list(self.transports.values())
         return first in ends and second in ends and CLOSED not in self.state.values()
 
     def arrived(self, receiver: int, sent_ms: float, received_ms: float) -> float:
-        """A frame came: gives its age, by the rule of production. Times by the sender's and the receiver's clock."""
+        """Record the arrival of a frame, and return its age as production computes it. Each time is on its own side's
+        clock."""
         self.heard_ms[receiver] = received_ms
         return self._ages[receiver].of(sent_ms, received_ms)

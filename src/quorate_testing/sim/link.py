@@ -1,4 +1,4 @@
-"""One direction between two members: how long frames take, and what becomes of them."""
+"""One direction between two members, with its delays and faults."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ if TYPE_CHECKING:
     from quorate_testing.sim.connection import Connection
 
 HELD_FRAMES_MAX = 10_000
-"""What a blocked link keeps for its connections, as a socket's buffer would; the rest is lost."""
+"""The most frames that a blocked link buffers, as a socket would. Further frames are lost."""
 
 
 class Link:
-    """The condition of a link, set by faults, and its dice."""
+    """The current condition of one link, which faults change, and its source of randomness."""
 
     __slots__ = (
         "_held",
@@ -31,25 +31,25 @@ class Link:
     )
 
     def __init__(self, rng: SeededRng, distance_ms: float = 0.0) -> None:
-        """`distance_ms`: what each frame takes besides, whatever its condition."""
+        """`distance_ms` is added to the delay of every frame, whatever the link's condition."""
         self._rng = rng
         self.distance_ms = distance_ms
         self._held: list[tuple[Connection, bytes, float]] = []
         self._last_arrival_us = 0
         self.blocked = False
         self.generation = 0
-        """Counts blockades, so that a timer knows whether the one it was set for is still the current one."""
+        """Counts the times that the link was blocked, so that a timer can tell whether its blockade has ended."""
         self.recover()
 
     def recover(self) -> None:
-        """A healthy local network: half a millisecond, now and then a few."""
+        """Reset the link to a healthy local network: half a millisecond, and occasionally a few."""
         self.set_delay(0.1, 0.4)
         self.loss = 0.0
         self.duplication = 0.0
         self.reordering = 0.0
 
     def set_delay(self, min_ms: float, mean_ms: float) -> None:
-        """A frame takes `min_ms` and an exponentially distributed time of `mean_ms` on average."""
+        """Delay each frame by `min_ms`, plus an exponentially distributed time with the mean `mean_ms`."""
         self.delay_min_ms = min_ms
         self.delay_mean_ms = mean_ms
 
@@ -60,7 +60,7 @@ class Link:
         return self.duplication > 0.0 and self._rng.chance(self.duplication)
 
     def arrival_us(self, now_us: int) -> int:
-        """When a frame sent now arrives: not before the previous one, unless it is reordered."""
+        """Return when a frame that is sent now arrives. That is after the previous frame, unless it is reordered."""
         least_ms = self.distance_ms + self.delay_min_ms
         arrival_us = now_us + int((least_ms + self._rng.exponential(self.delay_mean_ms)) * 1000)
         if self.reordering > 0.0 and self._rng.chance(self.reordering):
@@ -74,7 +74,7 @@ class Link:
         self.generation += 1
 
     def hold(self, connection: Connection, frame: bytes, sent_ms: float) -> None:
-        """Keep a frame that was sent into the blockade."""
+        """Buffer a frame that was sent while the link is blocked."""
         assert self.blocked
         if len(self._held) < HELD_FRAMES_MAX:
             self._held.append((connection, frame, sent_ms))

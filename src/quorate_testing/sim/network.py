@@ -1,17 +1,16 @@
-"""The simulated network: what TCP connections between nodes do to messages, and worse.
+"""The simulated network: what TCP does to messages between nodes, and worse.
 
-A directed link delays, loses, duplicates and reorders frames as its condition says, or blocks them for a while
-(both directions blocked is a partition, one is a one-way partition). Loss and duplication on a connection that stays
-up are harsher than TCP; a node must survive them, because a retry or a full buffer looks just like that.
+Each direction of a link can delay, lose, duplicate, reorder or block frames. Loss and duplication on a live connection
+are harsher than TCP, but a full buffer or a retry looks the same to a node.
 
 Invariants:
-- Messages pass through the production codec in both directions, joined per turn of the sender's loop.
-- A frame reaches only the process at the other end of its own connection, never a later incarnation of that member.
-- Without reordering, the frames of one direction arrive in the order in which they were sent.
-- A connection ends at each side separately: a killed process resets its peers at once; a lost machine, a blocked link
-  or a paused process is noticed after `PEER_SILENCE_TIMEOUT_MS`; the other side hears of it when it can.
+- Messages pass through the production codec, batched per iteration of the sender's loop.
+- A frame reaches only the process at the other end of its connection, never a later incarnation of that member.
+- Unless a fault reorders them, the frames of one direction arrive in order.
+- Each side of a connection ends separately. A killed process resets its peers immediately. A lost machine, a blocked
+  link or a paused process is noticed after `PEER_SILENCE_TIMEOUT_MS`.
 
-Rejected: simulating pings. What they find out follows from the links' states, and they would be half of all events.
+Pings are not simulated: their result follows from the links' state, and they would be half of all events.
 """
 
 from __future__ import annotations
@@ -59,8 +58,8 @@ class Network:
         """Called with (source, message) when a node sends a message."""
 
     def add(self, member: int, distances_ms: Mapping[int, float] | None = None) -> None:
-        """Lay links between a new member and all others. `distances_ms`: how long a frame takes at least, if they are
-        in other regions."""
+        """Create the links between a new member and all others. `distances_ms` adds a minimum delay to those in other
+        regions."""
         for other in self._members:
             for source, target in ((other, member), (member, other)):
                 distance_ms = distances_ms[other] if distances_ms else 0.0
@@ -73,29 +72,30 @@ class Network:
     # Processes come and go.
 
     def transport(self, member: int, process: Process, clock: MachineClock) -> SimTransport:
-        """A transport for a new incarnation of `member`; its earlier incarnation must be over."""
+        """Return the transport for a new process of `member`. Its previous process must have ended."""
         before = self._transports.get(member)
         assert before is None or not before.process.alive, "one process a member at a time"
         made = self._transports[member] = SimTransport(self, member, process, clock)
         return made
 
     def transport_of(self, member: int) -> SimTransport:
-        """The transport of the present (or last) incarnation of `member`."""
+        """Return the transport of the current or latest process of `member`."""
         return self._transports[member]
 
     def wants_peers(self, member: int) -> None:
-        """`member` says whom it wants to be connected with. Of some, no machine may be there yet."""
+        """Start connecting `member` to the peers that its transport now lists, as far as their machines exist."""
         peers = self._transports[member].peers
         for peer, transport in self._transports.items():
             if peer in peers or member in transport.peers:
                 self._dial_later(_pair(member, peer), RECONNECT_DELAY_MIN_MS)
 
     def drop(self, member: int, peer: int) -> None:
-        """`member` ends its connection with `peer`, which is no member any more."""
+        """Close the connection from `member` to `peer`, which has left the cluster."""
         self._close(self._transports[member].connections[peer], member, peer, tell=True)
 
     def process_died(self, member: int, silently: bool) -> None:
-        """The process of `member` is gone: its peers are reset, or (silently: no power) must find out themselves."""
+        """End the connections of a dead process. Peers get a reset, or, if it died `silently` in a power cut, time
+        out."""
         for pair, connection in self._connections.items():
             if member not in pair or connection.state[member] == CLOSED:
                 continue
@@ -104,7 +104,7 @@ class Network:
             self._notice_end(connection, member, peer, silently or self.links[member, peer].blocked)
 
     def process_paused(self, member: int, until_us: int) -> None:
-        """Peers of a process that says nothing for too long give the connection up."""
+        """Let the peers of a paused process close their connections if the pause lasts beyond their timeout."""
         for peer, connection in self._transports[member].connections.items():
             silent_us = self._silence_us(_pair(member, peer))
             if self._loop.now_us + silent_us < until_us:
@@ -113,7 +113,7 @@ class Network:
     # Links.
 
     def block(self, source: int, target: int) -> None:
-        """From now on nothing gets from `source` to `target`. What is on its way still arrives."""
+        """Block new frames from `source` to `target`. Those already in transit still arrive."""
         link = self.links[source, target]
         if link.blocked:
             return
@@ -129,12 +129,12 @@ class Network:
         self._loop.at(self._loop.now_us + silent_us, silence)
 
     def unblock(self, source: int, target: int) -> None:
-        """Let frames through again; those that TCP would have kept are delivered if their connection still stands."""
+        """Unblock the link, and deliver the frames that TCP would have buffered, if their connection is still open."""
         for connection, frame, sent_ms in self.links[source, target].unblock():
             self._schedule_delivery(connection, source, target, frame, sent_ms)
 
     def reset(self, first: int, second: int) -> None:
-        """Cut the connection between two members; what is on its way is lost."""
+        """Reset the connection between two members. Frames in transit are lost."""
         connection = self._connections.get(_pair(first, second))
         if connection is not None:
             self._close(connection, first, second, tell=True)
@@ -153,7 +153,8 @@ class Network:
         else:
             self._schedule_delivery(connection, source, target, frame, sent_ms)
             if link.duplicates():
-                self._transports[source].sent[target] += 1  # As if it had been sent twice.
+                # Count the duplicate as sent, as the receiver will count it.
+                self._transports[source].sent[target] += 1
                 self._schedule_delivery(connection, source, target, frame, sent_ms)
 
     def _schedule_delivery(
@@ -203,7 +204,7 @@ class Network:
         low, high = pair
         ends = [self._transports.get(low), self._transports.get(high)]
         if any(end is None or not end.process.alive for end in ends):
-            return  # Whoever starts next dials again.
+            return  # The next process to start will dial again.
         first, second = self._transports[low], self._transports[high]
         if not (first.listening and second.listening) or (high not in first.peers and low not in second.peers):
             return
@@ -234,7 +235,7 @@ class Network:
             )
 
     def _greet(self, first: SimTransport, low: int, second: SimTransport, high: int) -> bool:
-        """Both sides judge what the other remembers. True if one refuses the connection for it."""
+        """Exchange greetings between the two sides. Returns True if either refuses the connection."""
         refused = False
         one, other = first.handler, second.handler
         assert one is not None and other is not None
@@ -256,7 +257,7 @@ class Network:
         return refused
 
     def _refuse(self, first: SimTransport, low: int, second: SimTransport, high: int) -> None:
-        """One of them wants the other, and is not let in; if it was removed, it is told so."""
+        """Refuse a connection that only one side wants. A removed node is told of its removal."""
         for refusing, number, refused, peer in ((first, low, second, high), (second, high, first, low)):
             if peer in refusing.removed and number in refused.peers:
                 self._trace.event(
@@ -283,7 +284,7 @@ class Network:
         transport.handler.on_connected(peer)
 
     def _close(self, connection: Connection, member: int, peer: int, tell: bool) -> None:
-        """End the connection at `member`'s side, in a turn of its own, and (tell) let the other side find out."""
+        """End the connection on `member`'s side in the next iteration. If `tell`, the other side finds out too."""
         if connection.state[member] == CLOSED:
             return
         was_open = connection.state[member] == OPEN
@@ -306,7 +307,7 @@ class Network:
             self._notice_end(connection, member, peer, self.links[member, peer].blocked)
 
     def _notice_end(self, connection: Connection, member: int, peer: int, silently: bool) -> None:
-        """`member`'s side has ended; `peer` hears of it by a reset, or by silence."""
+        """Let `peer` notice that `member` has closed the connection: by a reset, or if `silently`, by a timeout."""
         pair = _pair(member, peer)
         link = self.links[member, peer]
         when_us = self._loop.now_us + self._silence_us(pair) if silently else link.arrival_us(self._loop.now_us)
@@ -326,7 +327,7 @@ def _pair(first: int, second: int) -> Pair:
 
 
 def _describe(frame: bytes) -> str:
-    """A frame's messages for the transcript: type, id and what tells most."""
+    """Describe a frame's messages for the transcript."""
     return "  ".join(describe_message(message) for message in CODEC.decode(frame))
 
 

@@ -1,8 +1,7 @@
-"""The simulated transport: one incarnation of one node's process, and whom it wants to be connected with.
+"""The simulated `Transport` of one process.
 
-Who lets whom in is what a real handshake settles (see `base.ports.Transport.set_members`): a member is let in, and so
-is a newcomer that this node has not heard of yet, whose number is above all that it knows. Whoever was removed is
-refused by that name, unless this node lets it linger.
+It admits the same peers as the real handshake: members, lingering former members, and newcomers with a higher number
+than any that it knows.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class SimTransport:
-    """The `Transport` port."""
+    """The `Transport` port over the simulated network."""
 
     def __init__(self, network: Network, member: int, process: Process, clock: MachineClock) -> None:
         self._network = network
@@ -35,18 +34,18 @@ class SimTransport:
         self.connections: dict[int, Connection] = {}
         self.peers: list[int] = []
         self.removed: dict[int, bool] = {}
-        """Numbers that are refused by that name."""
+        """The former members that are refused and told of their removal."""
         self._lingering: dict[int, bool] = {}
         self._highest = member
         self.listening = False
-        """The node has said who belongs to its cluster."""
+        """True once the node has called `set_members`."""
         self._outbox: dict[int, list[PeerMessage]] = {}
         self.sent: dict[int, int] = {}
         self.received: dict[int, int] = {}
-        """Frames, by member."""
+        """The number of frames received from each member."""
 
     def attach(self, handler: PeerHandler) -> None:
-        """Say who hears what arrives; before anything can."""
+        """Set the handler of connections and messages, before any can arrive."""
         self.handler = handler
 
     def send(self, member: int, message: PeerMessage) -> bool:
@@ -90,7 +89,7 @@ class SimTransport:
         self._network.wants_peers(self._member)
 
     def admits(self, number: int) -> bool:
-        """Is a member of this number let in?"""
+        """True if the peer with this member number may connect."""
         return number in self.peers or number in self._lingering or number > self._highest
 
     def _flush(self) -> None:

@@ -1,7 +1,7 @@
-"""Planted bugs in how a store finds out that it is not the latest state of itself.
+"""Planted bugs in how a store finds out that it is an older copy of itself.
 
-That a copy is refused which runs beside its original is a matter of connections, which are not simulated:
-`tests/integration/test_peer_rivals.py` and `tests/guarantees/identity/test_clusters_and_copies.py` run real
+Refusing a copy that runs beside its original is the transport's job, which is not simulated.
+`tests/integration/test_peer_rivals.py` and `tests/guarantees/identity/test_clusters_and_copies.py` test it on real
 processes.
 """
 

@@ -1,4 +1,4 @@
-"""Planted bugs in how data follow the ring: filling, stages, fencing, and what a node keeps no more."""
+"""Planted bugs in moving data during a plan: bootstrap, stages, ring versions, and the removal of old copies."""
 
 from __future__ import annotations
 
@@ -87,11 +87,11 @@ def neither_ring_versions_nor_confirmations(patches: Patches) -> None:
 
 
 def ignore_ring_versions(patches: Patches) -> None:
-    """Every handler takes a request of an older ring for one of its own."""
+    """Make every handler treat a request of an older ring as one of the current ring."""
 
-    def as_of_now(target: Any, name: str, keeper: Any) -> None:
+    def as_of_now(target: Any, name: str, view_of: Any) -> None:
         def handle(self: Any, member: int, message: Any, age_ms: float, *rest: Any) -> Any:
-            view = keeper(self)
+            view = view_of(self)
             if message.ring_version < view.version:
                 message = replace(message, ring_version=view.version)
             return genuine(self, member, message, age_ms, *rest)

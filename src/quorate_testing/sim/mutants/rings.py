@@ -1,4 +1,4 @@
-"""Planted bugs in how rings are decided: promises, votes, and what a disk must remember of them."""
+"""Planted bugs in the ring's Paxos: promises, votes, and their durability."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ RIVALS: Final = SimOptions(
     clients=1,
     faults=(MEMBERSHIP, "partition", "slow link", "pause", "isolate"),
 )
-"""Few voters, of whom one more or less decides; many chances for two proposers to meet; hardly any other load."""
+"""Few voters, so that a single vote decides; frequent competing proposers; little other load."""
 _UNSEEN: Final = (
     "a member would have to restart within the milliseconds of a decision; a model in tests/property covers it"
 )
