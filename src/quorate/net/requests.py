@@ -124,7 +124,7 @@ class RequestTable:
             if operation is not None:
                 yield operation
 
-    def next_turn(self) -> int:
+    def next_rotation(self) -> int:
         """Return the next value of a counter that spreads reads over replicas.
 
         Request ids would not do: a get would advance them by two, and always choose the same one of two replicas.

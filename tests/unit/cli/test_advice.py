@@ -13,7 +13,7 @@ from quorate.base.options import NodeOptions
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.membership.plans.lost import removal
+from quorate.node.membership.plans.removal_advice import removal
 from quorate.node.reports.inspection import AWAY_MS
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, deleted

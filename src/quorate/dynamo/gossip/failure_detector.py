@@ -42,7 +42,7 @@ TICK_INTERVAL_MS: Final = 100.0
 PROBE_INTERVAL_MIN_MS: Final = 100.0
 PROBE_INTERVAL_MAX_MS: Final = 5_000.0
 LATENCY_WEIGHT: Final = 0.05
-BEING_FILLED_MS: Final = 2_000.0
+BOOTSTRAPPING_MS: Final = 2_000.0
 """Reads avoid a peer for this long after it has reported that it is bootstrapping."""
 DISTANCE_WINDOW_MS: Final = 30_000.0
 """A longer round trip becomes the peer's new distance after one or two such windows. Until then, the peer counts as
@@ -110,7 +110,7 @@ class FailureDetector:
         self._silence = Silence()
         self.silent: dict[int, bool] = self._silence.peers
         """The peers that are silent, or were a moment ago. This dictionary is updated in place."""
-        self.being_filled: dict[int, float] = {}
+        self.bootstrapping: dict[int, float] = {}
         """The peers that are bootstrapping, each with the time until which that is assumed."""
         self.slow: dict[int, int] = {}
         """The peers that were much slower than the others at the last tick."""
@@ -145,7 +145,7 @@ class FailureDetector:
         self._peers.pop(peer, None)
         self.suspects.pop(peer, None)
         self.slow.pop(peer, None)
-        self.being_filled.pop(peer, None)
+        self.bootstrapping.pop(peer, None)
         self.distant.pop(peer, None)
         self.farther.pop(peer, None)
         self._silence.forget(peer)
@@ -210,7 +210,7 @@ class FailureDetector:
 
     def on_not_ready(self, peer: int, now_ms: float) -> None:
         """Record that `peer` is bootstrapping, so that reads avoid it for a while."""
-        self.being_filled[peer] = now_ms + BEING_FILLED_MS
+        self.bootstrapping[peer] = now_ms + BOOTSTRAPPING_MS
 
     def tick(self, now_ms: float) -> None:
         """Decay all observations, and recompute which peers are slow or distant. Call this about every
@@ -231,8 +231,8 @@ class FailureDetector:
         }
         self.slow = self._slow_peers()
         self.farther = self._farther_peers()
-        if self.being_filled:
-            self.being_filled = {peer: until_ms for peer, until_ms in self.being_filled.items() if now_ms < until_ms}
+        if self.bootstrapping:
+            self.bootstrapping = {peer: until_ms for peer, until_ms in self.bootstrapping.items() if now_ms < until_ms}
 
     def _slow_peers(self) -> dict[int, int]:
         connected = {peer: state.latency_ms for peer, state in self._peers.items() if state.connected}

@@ -84,18 +84,18 @@ class Peers:
     def _healthy_first(self, members: tuple[int, ...], later: Mapping[int, int]) -> list[int]:
         """Sort the connected `members` by health, and equally healthy ones by their rank in `later`."""
         detector = self.detector
-        suspects, silent, being_filled = detector.suspects, detector.silent, detector.being_filled
+        suspects, silent, bootstrapping = detector.suspects, detector.silent, detector.bootstrapping
         if not self.disconnected:
             asked = list(members)
         else:
             disconnected = self.disconnected
             asked = [member for member in members if member not in disconnected]
-        if (suspects or silent or later or being_filled) and len(asked) > 1:
+        if (suspects or silent or later or bootstrapping) and len(asked) > 1:
             asked.sort(
                 key=lambda member: (
                     member in suspects,
                     member in silent,
-                    member in being_filled,
+                    member in bootstrapping,
                     later.get(member, 0),
                 ),
             )

@@ -72,7 +72,7 @@ class Coordinator:
         if get.is_forwarded:
             get.reply(self._cannot_serve(get))
             return
-        replicas = self.peers.nearest_first(get.placement.others, self.peers.requests.next_turn())
+        replicas = self.peers.nearest_first(get.placement.others, self.peers.requests.next_rotation())
         ForwardOperation(self.parts, get, replicas, True).start(self._get_as_fallback, self.restart_get)
 
     def _get_as_fallback(self, get: Get) -> None:

@@ -84,7 +84,7 @@ class GetOperation(GetTally):
         self.large_bytes = 0
         """The size of the local record if it is large. It counts towards the clients' memory until the reply."""
         peers, others = parts.peers, placement.others
-        candidates = peers.nearest_first(others, peers.requests.next_turn()) if others else []
+        candidates = peers.nearest_first(others, peers.requests.next_rotation()) if others else []
         may_lack_replicas = peers.detector.suspects or len(candidates) < len(others) or not placement.coordinates
         if may_lack_replicas and not bucket.strict:
             candidates = self._with_fallbacks(candidates)

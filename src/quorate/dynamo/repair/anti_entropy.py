@@ -167,7 +167,7 @@ class AntiEntropy:
         """The peers to compare with, in order. A bootstrapping peer is left out: it begins its own exchanges."""
         usable = [m for m in self._view.other_numbers if self._peers.usable(m) and not self._delivers_to(m)]
         if not self._urgent():
-            usable = [member for member in usable if member not in self._peers.detector.being_filled]
+            usable = [member for member in usable if member not in self._peers.detector.bootstrapping]
         return sorted(usable, key=lambda member: self._last_with.get(member, 0))
 
     def _ended(self, figures: ExchangeFigures) -> None:

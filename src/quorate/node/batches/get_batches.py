@@ -128,7 +128,7 @@ class GetBatches:
     def _batch_for(self, others: tuple[int, ...]) -> GetBatch | None:
         """The batch for the replica among `others` that this iteration asks, or None if none is usable."""
         peers = self._node.peers
-        self._turn = self._turn or peers.requests.next_turn()
+        self._turn = self._turn or peers.requests.next_rotation()
         members = peers.nearest_first(tuple(sorted(others)), self._turn)
         if not members or not peers.usable(members[0]):
             return None

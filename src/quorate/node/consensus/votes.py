@@ -196,7 +196,7 @@ class RegisterVotes:
         def decided(failure: Failure | None) -> None:
             others = [member for member in self._view.other_numbers if self._peers.usable(member)]
             if failure is not None and others:
-                self._peers.send(others[self._peers.requests.next_turn() % len(others)], Renewal(version))
+                self._peers.send(others[self._peers.requests.next_rotation() % len(others)], Renewal(version))
 
         self._decisions.decide(_renewed, decided)
 

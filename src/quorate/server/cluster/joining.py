@@ -41,7 +41,7 @@ from quorate.node.membership.candidates import as_member
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos.protocol import RingValue, value_fault
-from quorate.node.membership.plans.lost import common_names
+from quorate.node.membership.plans.removal_advice import common_names
 from quorate.node.membership.secrets import KEY_BYTES, id_of_key
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
 from quorate.server.cluster.founders import Founders

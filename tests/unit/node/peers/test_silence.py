@@ -245,7 +245,7 @@ def test_a_forwarded_get_goes_on_to_another_replica_and_a_put_waits() -> None:
     assert isinstance(cluster.put(write_replicas[0], b"k", b"v"), PutResult)
     cluster.world.run(1_000)
     node = cluster.nodes[outsider]
-    first = node.peers.nearest_first(tuple(write_replicas), node.peers.requests.next_turn() + 1)[0]
+    first = node.peers.nearest_first(tuple(write_replicas), node.peers.requests.next_rotation() + 1)[0]
     cluster.muted = {first}
     begin_ms = cluster.world.now_ms
     assert isinstance(cluster.get(outsider, b"k"), GetResult)

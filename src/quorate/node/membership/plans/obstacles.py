@@ -22,7 +22,7 @@ from quorate.node.membership.joint import JointPlacements
 from quorate.node.membership.metadata import ClusterMetadata, quorums
 from quorate.node.membership.paxos.protocol import majority
 from quorate.node.membership.plans.advance import held_up_by
-from quorate.node.membership.plans.lost import removal
+from quorate.node.membership.plans.removal_advice import removal
 from quorate.node.membership.view import NodeView
 from quorate.node.store import MembershipChange
 

@@ -33,7 +33,7 @@ from quorate.dynamo.ring.transition import Side, StagedRing, side_of
 from quorate.dynamo.ring.validation import check_members, check_ring
 from quorate.node.membership.create import claim_regions
 from quorate.node.membership.joint import JointPlacements
-from quorate.node.membership.plans.lost import removal, shortage
+from quorate.node.membership.plans.removal_advice import removal, shortage
 from quorate.node.membership.plans.stages import begin, check_steady, forced, steady_ring
 from quorate.node.membership.regions import in_region, members_by_region, owners_by_region, tokens_by_member
 
