@@ -48,13 +48,12 @@ class NodeStorage(Storage):
         self._node_view = view
         super().__init__(ports, read_only_mode, view, background, on_failure)
         engine = ports.engine
-        self.records.recent, self.records.arrivals = self.recent, self.arrivals
-        self.records.decoded, self.records.pages = self.decoded, self.pages
-        self.records.note_deduplication_entries = self.note_deduplication_entries
         self.stamps = StampStore(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)
-        self.registers = RegisterStore(engine, self.commits, self.records, view, ports.options.sync_transactions)
+        self.registers = RegisterStore(
+            engine, self.commits, self.records, self.pages, self.recent, view, ports.options.sync_transactions
+        )
         self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)
 

@@ -24,10 +24,6 @@ from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
 from quorate.dynamo.versions.values import Values
 from quorate.net.messages import NO_PREVIOUS
-from quorate.node.crdt.arrivals import Arrivals
-from quorate.node.crdt.decoded_records import DecodedRecords
-from quorate.node.pages.replica.store import PageStore
-from quorate.node.retries.recent_operations import RecentOperations
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import digest_of, pack, unpack
 from quorate.storage.record_cache import RecordCache, Stored
@@ -43,13 +39,6 @@ CommitCallback = Callable[[Any, bool], None]
 
 class RecordStore:
     """Reads and writes records by storage key. Each write ends with a call of `callback(argument, durable)`."""
-
-    # Old names of attributes of `NodeStorage`, until their users have moved.
-    recent: RecentOperations
-    arrivals: Arrivals
-    decoded: DecodedRecords
-    pages: PageStore
-    note_deduplication_entries: Callable[[bytes, Record], None]
 
     def __init__(
         self,
