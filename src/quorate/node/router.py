@@ -121,7 +121,7 @@ class Router(NodeContext):
         elif bucket.serialised:
             change_register_expiry(self.put, request, timeout_ms, reply)
         else:
-            ExpiryOperation(self, request, timeout_ms, reply).start()
+            ExpiryOperation(self, self.leases.grantor, request, timeout_ms, reply).start()
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
         return (self._consensus if bucket.serialised else self._plain).new_get(bucket, placement, key, r, timeout_ms)

@@ -30,6 +30,8 @@ from quorate.node.consensus.registers import (
     trace_in,
 )
 from quorate.node.membership.view import NodeView
+from quorate.node.pages.replica.store import PageStore
+from quorate.node.retries.recent_operations import RecentOperations
 from quorate.node.transactions.intent_types import Pending
 from quorate.node.transactions.intents import has_commit_record
 from quorate.node.transactions.traced_buckets import TracedBuckets
@@ -61,12 +63,21 @@ class RegisterStore:
     """Reads and writes this node's registers, and tracks their promises, pending syncs and open transactions."""
 
     def __init__(
-        self, engine: Engine, commits: CommitQueue, records: RecordStore, view: NodeView, syncs_transactions: bool
+        self,
+        engine: Engine,
+        commits: CommitQueue,
+        records: RecordStore,
+        pages: PageStore,
+        recent: RecentOperations,
+        view: NodeView,
+        syncs_transactions: bool,
     ) -> None:
         self.syncs_transactions = syncs_transactions
         """The node's setting `sync_transactions`."""
         self._commits = commits
         self._records = records
+        self._pages = pages
+        self._recent = recent
         self._view = view
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
         """Storage key → a recent register, encoded and decoded. This pays because a transaction writes a key twice."""
@@ -144,7 +155,7 @@ class RegisterStore:
         held = self.held(key)
         if held.digest == digest:
             self.promises.on_removed(held.ballot)
-            self._records.recent.note_unlisted(key, operations_of(held.register))
+            self._recent.note_unlisted(key, operations_of(held.register))
         return self._records.remove(key, digest, callback, argument)
 
     def promise(self, key: bytes, ballot: Ballot, synced: bool, callback: CommitCallback, argument: Any) -> None:
@@ -194,7 +205,7 @@ class RegisterStore:
 
     def note_operations(self, key: bytes, held: Held, register: Record) -> None:
         """Remember the operation ids that the key loses when `register` replaces the local copy."""
-        self._records.recent.note_register(key, operations_of(held.register), register, operations_of(register))
+        self._recent.note_register(key, operations_of(held.register), register, operations_of(register))
 
     def syncs_step(self, asked: bool) -> bool:
         """True if this node syncs before it answers. `asked` means that the transaction step requires a sync."""
@@ -246,7 +257,7 @@ class RegisterStore:
         """
         theirs = register_of_peer(body)
         if theirs.elements:
-            self._records.pages.require(key, theirs)
+            self._pages.require(key, theirs)
         try:
             held = self.held(key)
         except DamagedRecord:

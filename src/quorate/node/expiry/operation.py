@@ -13,7 +13,7 @@ change, because a lagging replica would apply it to another value.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -27,20 +27,18 @@ from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import NO_PREVIOUS
+from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.expiry.forward import ExpiryForward
 from quorate.node.expiry.strings import change_expiry
 from quorate.node.leases.lease_table import EXPIRE
-from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease
+from quorate.node.leases.quorum_lease import OVERTAKEN, Grantor, QuorumLease
 from quorate.node.plain.put import ExtendedPut, lacks_replica
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate.node.versions.contexts import context_of
 from quorate.node.versions.losers import without_losers
-
-if TYPE_CHECKING:
-    from quorate.node.router import Router
 
 ExpiryReply = Callable[[ExpiryResult | Failure], None]
 
@@ -50,10 +48,11 @@ TOO_LATE: Final = "the ring changed while the TTL was being changed, and no time
 class ExpiryOperation:
     """One change of a TTL. Its read and its write are separate requests that share the timeout."""
 
-    __slots__ = ("_ends_ms", "_lease", "_node", "_on_result", "_request", "_result")
-
-    def __init__(self, node: Router, request: ExpiryRequest, timeout_ms: int, reply: ExpiryReply) -> None:
+    def __init__(
+        self, node: NodeContext, grantor: Grantor, request: ExpiryRequest, timeout_ms: int, reply: ExpiryReply
+    ) -> None:
         self._node = node
+        self._grantor = grantor
         self._request = request
         self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
         self._on_result = reply
@@ -70,7 +69,7 @@ class ExpiryOperation:
             node.change_expiry(replace(request, timeout_ms=self._left_ms()), self._reply)
             return
         if node.view.is_near(placement.replicas[0]):
-            self._lease = QuorumLease(node.leases.grantor, key, EXPIRE)
+            self._lease = QuorumLease(self._grantor, key, EXPIRE)
             self._lease.acquire(self._left_ms(), lambda: self._read(key))
         else:
             ExpiryForward(node, request, placement.replicas, self._reply).start(self._left_ms())

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
-from quorate.node import store
+from quorate.dynamo.quorum import requests
 from quorate.node.buckets import bucket_changes, conversion
 from quorate.node.consensus import register_values
 from quorate.node.crdt import events, sketches
@@ -66,7 +66,7 @@ def deleted_elements_return_with_a_sketch(patches: Patches) -> None:
     "few seeds enable all the features that it needs",
 )
 def a_merge_ignores_trees_of_marks(patches: Patches) -> None:
-    patches.replace(reset_trees, "marked", lambda *arguments: {})
+    patches.replace(reset_trees, "with_resets_applied", lambda *arguments: {})
 
 
 @mutant(
@@ -105,7 +105,7 @@ def expiry_is_not_decided(patches: Patches) -> None:
 
 @_of_model("APPEND takes the bucket's ttl for the key's own lifetime.", "string", "bucket ttl")
 def the_buckets_ttl_does_not_restart(patches: Patches) -> None:
-    for module in (store, kept_expiry):
+    for module in (requests, kept_expiry):
         patches.replace(module, "own_expiry_ms", lambda kind, expiry_ms: expiry_ms or -1)
 
 

@@ -158,7 +158,7 @@ def test_a_first_attempt_that_is_marked_as_a_repeat_succeeds_on_a_busy_key(confl
 def test_the_age_of_a_repeat_decides_when_memory_is_short(conflicts: str, age_ms: int, outcome: str) -> None:
     cluster = OutcomeCluster(3, conflicts)
     cluster.overwrite(100)
-    recent = cluster.nodes[cluster.replicas[0]].storage.records.recent
+    recent = cluster.nodes[cluster.replicas[0]].storage.recent
     for operation in range(2 * GENERATION_ENTRIES_MAX):
         recent.note(b"another key", operation, b"", False)
     cluster.world.run(100)
