@@ -10,7 +10,7 @@ import pytest
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.ports import Space, WriteOperation
 from quorate.cli.connections.link import Link
-from quorate.dynamo.repair.tree_documents import remove_trees
+from quorate.node.repair.saved_trees import remove_trees
 from tests.conftest import MakeCluster
 from tests.settled import differing, eventually, wait_until_hints_are_home
 

@@ -24,6 +24,7 @@ from quorate.node.pages import messages as pages
 from quorate.node.peers import messages as peers
 from quorate.node.regions import messages as regions
 from quorate.node.reports import messages as reports
+from quorate.node.restore import messages as restore
 from quorate.node.retries import messages as retries
 from quorate.node.tombstones import messages as tombstones
 from quorate.node.transactions import messages as transactions
@@ -32,6 +33,7 @@ CODEC: Final = Codec(
     gossip,
     quorum,
     repair,
+    restore,
     requests,
     batches,
     buckets,

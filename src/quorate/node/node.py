@@ -73,6 +73,7 @@ from quorate.node.regions.messages import FarWrite
 from quorate.node.regions.moved_copies import MovedCopy, begin_move
 from quorate.node.repair.anti_entropy import NodeAntiEntropy
 from quorate.node.repair.handoff import NodeHandoff
+from quorate.node.repair.saved_trees import start_trees, stop_trees
 from quorate.node.replica import ExtendedReplica
 from quorate.node.reports.bucket_census import BucketCensus
 from quorate.node.reports.inspection import Inspection
@@ -179,7 +180,7 @@ class Node:
         if not self.storage.began_empty:
             self.peers.on_restarted()
         try:
-            self.storage.trees.start()
+            start_trees(self.ports.engine, self.storage.trees)
             self.storage.completions.load(self._is_newborn)
             self._mark_receipts()
             self.bootstrap.restore()
@@ -226,7 +227,7 @@ class Node:
         self.indexes.stop()
         self.storage.commits.flush()
         self.incarnations.stop()
-        self.storage.trees.save()
+        stop_trees(self.ports.engine, self.read_only_mode, self.storage)
 
     def set_limits(
         self, value_bytes_max: int, clock_skew_max_ms: int, request_timeout_ms: int, transfer_percent: int

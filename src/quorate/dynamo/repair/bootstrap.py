@@ -116,7 +116,16 @@ class Bootstrap:
 
     def begin(self, partitions: Iterable[int] | None = None) -> None:
         """Bootstrap `partitions`, or all if None. Their earlier comparisons no longer count. Raises `StorageError`."""
-        self._list(partitions)
+        # Include partitions without other replicas: a new disk does not know the buckets' n yet.
+        listed = range(self._view.ring.partitions) if partitions is None else partitions
+        self.partitions = {**self.partitions, **{partition: {} for partition in listed}}
+        for partition in listed:
+            self._suspect.pop(partition, None)
+        if not self._view.other_numbers:
+            self.partitions = {}
+        self.urgent = bool(self.partitions)
+        self._began_ms = self._ports.clock.monotonic_ms()
+        self._empty_peers, self._refusing = {}, {}
         if self.partitions:
             lost = [partition for partition in self.partitions if partition not in self._suspect]
             every = len(lost) == self._view.ring.partitions
@@ -130,18 +139,6 @@ class Bootstrap:
         if partition in self.partitions:
             self.urgent = True
             self.wake()
-
-    def _list(self, partitions: Iterable[int] | None) -> None:
-        # Include partitions without other replicas: a new disk does not know the buckets' n yet.
-        listed = range(self._view.ring.partitions) if partitions is None else partitions
-        self.partitions = {**self.partitions, **{partition: {} for partition in listed}}
-        for partition in listed:
-            self._suspect.pop(partition, None)
-        if not self._view.other_numbers:
-            self.partitions = {}
-        self.urgent = bool(self.partitions)
-        self._began_ms = self._ports.clock.monotonic_ms()
-        self._empty_peers, self._refusing = {}, {}
 
     def may_lack_writes(self, key: bytes) -> bool:
         """True if this node's record of a storage key may lack an acknowledged write."""

@@ -8,21 +8,8 @@ from typing import Annotated, Final
 from msgspec import Meta
 
 from quorate.base.errors import PeerError
-from quorate.base.limits import (
-    BLOCK_RECORDS_MAX,
-    EXCHANGE_KEYS_MAX,
-)
-from quorate.base.ranges import (
-    Body,
-    Bound,
-    Count,
-    Hash,
-    Partition,
-    Partitions,
-    Small,
-    StorageKey,
-    Sums,
-)
+from quorate.base.limits import BLOCK_RECORDS_MAX, EXCHANGE_KEYS_MAX
+from quorate.base.ranges import Body, Bound, Count, Hash, Partition, Partitions, Small, StorageKey, Sums
 from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerReply, PeerRequest
 
@@ -120,19 +107,3 @@ class LeafKeys(PeerRequest, frozen=True, tag=22):
 
 class FillKeys(LeafKeys, frozen=True, tag=170):
     """A `LeafKeys` for a partition that the sender is bootstrapping. Empty `leaves` mean all."""
-
-
-class BlockReply(PeerReply, frozen=True, tag=172):
-    """The reply to a `WriteBlock`. Its status is OK if all records are stored."""
-
-    not_new: Annotated[list[Small], Meta(max_length=BLOCK_RECORDS_MAX)] = []
-    """The indexes of the records whose keys already existed."""
-
-
-class WriteBlock(PeerRequest, frozen=True, tag=171):
-    """Asks a replica to merge each record in `body`, an encoded list of (storage key, record)."""
-
-    body: Body
-
-    replies = (BlockReply,)
-    is_light = True

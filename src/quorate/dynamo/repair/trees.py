@@ -13,7 +13,6 @@ Invariant: a ready tree equals the result of a scan that includes queued writes 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final
 
@@ -21,14 +20,16 @@ from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import bucket_name, bucket_prefixes, is_storage_key, prefix_end
 from quorate.base.limits import DAMAGED_KEYS_MAX, MIB, SCAN_RECORDS_PER_OPERATION
-from quorate.base.ports import Clock, Engine, Scheduler, Space
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.repair.merkle import Forest, HashTree, Update, leaves_per_partition
-from quorate.dynamo.repair.tree_documents import Shape, load_trees, remove_trees, save_trees
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Scheme
 from quorate.dynamo.ring.view import ClusterView
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import unpack
+from quorate.storage.record_cache import RecordCache
 
 log: Final = logging.getLogger(__name__)
 
@@ -47,27 +48,19 @@ class Trees:
 
     def __init__(
         self,
-        *,
-        engine: Engine,
-        commits: CommitQueue,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         background: BackgroundAdmission,
-        clock: Clock,
-        scheduler: Scheduler,
-        fenced: Callable[[], Any],
-        forget: Callable[[bytes], None],
-        count: Callable[[str], None],
+        commits: CommitQueue,
+        cache: RecordCache,
     ) -> None:
-        """`fenced()` is true while this node's disk has failed; `forget(key)` drops a record from the cache."""
-        self._engine = engine
-        self._commits = commits
+        self._ports = ports
+        self._read_only_mode = read_only_mode
         self._view = view
         self._background = background
-        self._clock = clock
-        self._scheduler = scheduler
-        self._disk_failed = fenced
-        self._forget = forget
-        self._count = count
+        self._commits = commits
+        self._cache = cache
         self.partitions = view.ring.partitions
         self.leaf_count = leaves_per_partition(self.partitions)
         self._unhashed: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
@@ -83,9 +76,9 @@ class Trees:
         """The partitions in which records have yet to be moved to the trees of another scheme."""
         self._moved: dict[bytes, Scheme] = {}
         """Bucket whose records are being moved → the scheme whose trees still hold them."""
-        self._default_scheme, self._special = self._schemes()
+        self.default_scheme, self.special = self._schemes()
         """The scheme of the default bucket, and of each bucket that has another one."""
-        self._forests: dict[Scheme, Forest] = {}
+        self.forests: dict[Scheme, Forest] = {}
         self.update: Update
         """Must be called for every change of a record. The digest of a damaged record counts as 0."""
         self._take_shape({})
@@ -95,31 +88,31 @@ class Trees:
     def ready(self, partition: int, n: int) -> bool:
         """True if the tree of this partition and scheme is exact now."""
         resting = partition not in self._unhashed and partition not in self._moving
-        return resting and n in self._forests and not self._disk_failed()
+        return resting and n in self.forests and not self._read_only_mode.broken
 
     def tree(self, partition: int, n: int) -> HashTree:
         """A copy of a tree, which must be `ready`."""
         assert self.ready(partition, n), "asked for a tree that is not ready"
-        return self._forests[n].tree(partition)
+        return self.forests[n].tree(partition)
 
     def root(self, partition: int, n: int) -> int:
         """The root of a tree, which must be `ready`."""
         assert self.ready(partition, n), "asked for the root of a tree that is not ready"
-        return self._forests[n].roots[partition]
+        return self.forests[n].roots[partition]
 
     def empty(self) -> bool:
         """True if it is certain that this node holds no record."""
         return (
-            not self._unhashed and not self._moving and not any(any(forest.roots) for forest in self._forests.values())
+            not self._unhashed and not self._moving and not any(any(forest.roots) for forest in self.forests.values())
         )
 
     def schemes(self) -> list[Scheme]:
         """All schemes that buckets have, the default one first."""
-        return list(self._forests)
+        return list(self.forests)
 
     def scheme_of(self, key: bytes) -> Scheme:
         """The scheme of the bucket of a storage key."""
-        return self._special.get(bucket_name(key[3 : 3 + key[2]]), self._default_scheme)
+        return self.special.get(bucket_name(key[3 : 3 + key[2]]), self.default_scheme)
 
     def counts_as_absent(self, key: bytes) -> bool:
         """True if the record under `key` is known to be damaged, and is in no tree."""
@@ -131,50 +124,31 @@ class Trees:
 
     def holds_nothing(self, partition: int, scheme: Scheme) -> bool:
         """True if it is certain that a partition holds no record of the buckets of `scheme`."""
-        return partition not in self._unhashed and self._forests[scheme].empty(partition)
+        return partition not in self._unhashed and self.forests[scheme].empty(partition)
 
     def report(self) -> dict[str, Any]:
         """The part of `status` that describes the trees."""
         return {
             "partitions": self.partitions,
-            "ready": 0 if self._disk_failed() else self.partitions - len({**self._unhashed, **self._moving}),
+            "ready": 0 if self._read_only_mode.broken else self.partitions - len({**self._unhashed, **self._moving}),
             "damaged_records": len(self._damaged),
         }
 
     # --- starting and rebuilding ---
 
-    def start(self) -> None:
-        """Load what a clean stop has saved, and remove it from the disk before anything else is written.
-
-        What cannot be loaded is rebuilt in the background. Raises `StorageError`; then nothing may be written.
-        """
-        report = self._engine.report
-        unhashed: list[int] | None = None
-        if report.fresh:
-            unhashed = []
-        elif report.clean:
-            unhashed = load_trees(self._engine, self._shape(), self._forests)
-        remove_trees(self._engine)
-        if unhashed is None:
+    def start(self, unhashed: list[int] | None = None) -> None:
+        """Rebuild all trees in the background, or only those of `unhashed` if the caller has loaded the others."""
+        if unhashed is None and not self._ports.engine.report.fresh:
             self.rebuild_all()
             return
-        self._unhashed = dict.fromkeys(unhashed, b"")
+        self._unhashed = dict.fromkeys(unhashed or [], b"")
         self._choose_update()
         self._walk_soon()
 
-    def save(self) -> None:
-        """Write the trees at a clean stop. Nothing may be written after it."""
-        if self._disk_failed() or self._commits.failed or self._commits.queued_between(b"", b"\xff\xff"):
-            log.info("the hash trees are not saved; the next start rebuilds them")
-            return
-        # The damaged keys are not saved, so the next start rebuilds their partitions.
+    def inexact_partitions(self) -> list[int]:
+        """The partitions whose trees are not ready, or leave out a damaged record."""
         damaged = dict.fromkeys(key[0] << 8 | key[1] for key in self._damaged)
-        try:
-            save_trees(self._engine, self._shape(), self._forests, list({**self._unhashed, **self._moving, **damaged}))
-        except StorageError as error:
-            log.warning("cannot save the hash trees; the next start rebuilds them: %s", error)
-            return
-        self.update = _refuse
+        return list({**self._unhashed, **self._moving, **damaged})
 
     def rebuild(self, partition: int) -> None:
         """Rebuild the trees of a partition from its records, in the background."""
@@ -206,18 +180,17 @@ class Trees:
         partition = key[0] << 8 | key[1]
         walked = self._unhashed.get(partition)
         if walked is None or key <= walked:
-            self._discard(partition)
-            self._walk_soon()
+            self.rebuild(partition)
         self._choose_update()
 
     def buckets_changed(self) -> None:
         """Call this when the properties of buckets change. A bucket with a new scheme moves to other trees."""
         default, special = self._schemes()
-        if (default, special) == (self._default_scheme, self._special):
+        if (default, special) == (self.default_scheme, self.special):
             return
         unfinished = [*self._unhashed, *self._moving]
-        former_default, former = self._default_scheme, self._special
-        self._default_scheme, self._special = default, special
+        former_default, former = self.default_scheme, self.special
+        self.default_scheme, self.special = default, special
         heirs = {former_default: default}
         for bucket, scheme in former.items():
             heirs.setdefault(scheme, special.get(bucket, default))
@@ -231,7 +204,7 @@ class Trees:
         held = [
             partition
             for partition in range(self.partitions)
-            if not all(self._forests[scheme].empty(partition) for scheme in holders)
+            if not all(self.forests[scheme].empty(partition) for scheme in holders)
         ]
         self._moving = dict.fromkeys(held)
         for partition in unfinished if len(self._moved) <= MOVED_BUCKETS_MAX else [*unfinished, *held]:
@@ -241,9 +214,6 @@ class Trees:
 
     # --- schemes and updates ---
 
-    def _shape(self) -> Shape:
-        return Shape(self.partitions, self.leaf_count, self._default_scheme, self._special)
-
     def _schemes(self) -> tuple[Scheme, dict[bytes, Scheme]]:
         """The scheme of the default bucket, and of each bucket that has another one."""
         default = self._view.bucket(DEFAULTS).scheme
@@ -252,8 +222,8 @@ class Trees:
 
     def _take_shape(self, heirs: dict[Scheme, Scheme]) -> None:
         """Create one forest for each scheme. An existing forest becomes part of the one that `heirs` maps it to."""
-        before, self._forests = self._forests, {}
-        for scheme in [self._default_scheme, *sorted(set(self._special.values()))]:
+        before, self.forests = self.forests, {}
+        for scheme in [self.default_scheme, *sorted(set(self.special.values()))]:
             found: Forest | None = None
             for former, heir in heirs.items():
                 if heir == scheme:
@@ -261,13 +231,13 @@ class Trees:
                         found = before[former]
                     else:
                         found.absorb(before[former])
-            self._forests[scheme] = found or Forest(self.partitions, self.leaf_count)
-        self._default = self._forests[self._default_scheme]
+            self.forests[scheme] = found or Forest(self.partitions, self.leaf_count)
+        self._default = self.forests[self.default_scheme]
         self._choose_update()
 
     def _choose_update(self) -> None:
         """Let writes go straight to the default forest, unless some need one of the checks in `_update_with_care`."""
-        usual = not (self._special or self._unhashed or self._moving or self._damaged)
+        usual = not (self.special or self._unhashed or self._moving or self._damaged)
         self.update = self._default.update if usual else self._update_with_care
 
     def _update_with_care(self, key: bytes, delta: int) -> None:
@@ -280,7 +250,7 @@ class Trees:
             scheme = self.scheme_of(key)
             if partition in self._moving:
                 scheme = self._moved.get(bucket_name(key[3 : 3 + key[2]]), scheme)
-            self._forests[scheme].update(key, delta)
+            self.forests[scheme].update(key, delta)
 
     def _remember_damaged(self, key: bytes) -> None:
         self._damaged[key] = None
@@ -289,7 +259,7 @@ class Trees:
 
     def _discard(self, partition: int) -> None:
         """Empty the trees of a partition, so that the walk rebuilds them from its first key."""
-        for forest in self._forests.values():
+        for forest in self.forests.values():
             forest.clear(partition)
         self._moving.pop(partition, None)
         self._unhashed[partition] = b""
@@ -299,18 +269,18 @@ class Trees:
     def _walk_soon(self) -> None:
         if (self._unhashed or self._moving) and not self._walking:
             self._walking = True
-            self._scheduler.call_soon(self._walk)
+            self._ports.scheduler.call_soon(self._walk)
 
     def _walk(self) -> None:
         """Take one step of the moves and rebuilds, with as many records as are admitted."""
-        if self._disk_failed():
-            self._scheduler.call_later(DISK_RETRY_MS, self._walk)
+        if self._read_only_mode.broken:
+            self._ports.scheduler.call_later(DISK_RETRY_MS, self._walk)
             return
         granted = TOKENS_PER_STEP_MAX
         if self._costly:
-            granted = self._background.take(TOKENS_PER_STEP_MAX, self._clock.monotonic_ms())
+            granted = self._background.take(TOKENS_PER_STEP_MAX, self._ports.clock.monotonic_ms())
         if granted == 0:
-            self._scheduler.call_later(self._background.delay_ms(), self._walk)
+            self._ports.scheduler.call_later(self._background.delay_ms(), self._walk)
             return
         left = limit = granted * SCAN_RECORDS_PER_OPERATION
         try:
@@ -324,7 +294,7 @@ class Trees:
                 left -= self._walk_on(partition, left)
         except StorageError as error:
             log.error("cannot rebuild the hash trees: %s", error)
-            self._scheduler.call_later(DISK_RETRY_MS, self._walk)
+            self._ports.scheduler.call_later(DISK_RETRY_MS, self._walk)
             return
         self._costly = left < limit
         self._choose_update()
@@ -339,7 +309,7 @@ class Trees:
         digests, last = self._digests(begin, (partition + 1).to_bytes(2, "big"), limit)
         for key, digest in digests.items():
             if digest:
-                self._forests[self.scheme_of(key)].update(key, digest)
+                self.forests[self.scheme_of(key)].update(key, digest)
         if last:
             self._unhashed[partition] = last
             return limit
@@ -360,8 +330,8 @@ class Trees:
                 self._discard(partition)
                 return count
             for key, digest in digests.items():
-                self._forests[holder].update(key, digest)
-                self._forests[self.scheme_of(key)].update(key, digest)
+                self.forests[holder].update(key, digest)
+                self.forests[self.scheme_of(key)].update(key, digest)
         del self._moving[partition]
         return count
 
@@ -375,7 +345,7 @@ class Trees:
         size_bytes = 0
         last = b""
         upto = end
-        for key, stored in self._engine.scan(Space.DATA, begin, end):
+        for key, stored in self._ports.engine.scan(Space.DATA, begin, end):
             if len(digests) >= limit or size_bytes >= STEP_BYTES_MAX:
                 upto = last + b"\x00"
                 break
@@ -394,14 +364,10 @@ class Trees:
             digest: int = unpack(key, stored)[0]
         except DamagedRecord as error:
             if key not in self._damaged:
-                self._count("records_damaged")
+                self._ports.count("records_damaged")
                 log.error("%s", error)
             self._remember_damaged(key)
-            self._forget(key)
+            self._cache.forget(key)
             return 0
         self._damaged.pop(key, None)
         return digest
-
-
-def _refuse(key: bytes, delta: int) -> None:
-    raise AssertionError("nothing is written after the hash trees were saved")

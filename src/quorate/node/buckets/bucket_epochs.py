@@ -4,7 +4,7 @@ Records are stored under the name and the id (`base.keyspace.stored_bucket`). Ev
 0, which is stored under the name alone. A new id is the version of the ring that introduces it, so none is used twice.
 
     live      clients read and write it
-    staged    a load or a restore is filling it
+    staged    a load or a restore is writing to it
     previous  it was live before the last swap, and a rollback returns to it
     dropped   any other: no request reaches it, and each node removes its records in the background
 

@@ -5,6 +5,6 @@ Read `inspection` first, which builds the document behind `quorate status`. `doc
 Invariants: a report changes no value, and names the members that did not answer or fails without them. Long work is
 divided into short steps.
 
-Pure modules: `activity`, `bucket_sizes`, `command_log`, `compaction`, `documents`, `key_counts`, `key_summary`,
-`local_control`, `messages`.
+Pure modules: `activity`, `bucket_sizes`, `command_log`, `compaction`, `documents`, `key_summary`, `local_control`,
+`messages`.
 """

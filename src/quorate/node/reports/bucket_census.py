@@ -87,7 +87,7 @@ class _Tally:
         keys = self.records * self.live / self.decoded
         return round(scale * keys), round(scale * self.size_bytes * self.live_bytes / self.decoded_bytes)
 
-    def lifetimes(self) -> tuple[int, int]:
+    def ttls(self) -> tuple[int, int]:
         """The estimated number of keys with a TTL, and their mean remaining milliseconds."""
         return round(self.estimate()[0] * self.expiring / self.live), self.ttl_ms // max(1, self.expiring)
 
@@ -159,13 +159,9 @@ class BucketCensus:
         upto = min([_position(one.upto) for one in replies.values() if one.upto], default=b"")
         sums: dict[bytes, BucketSize] = {}
         for one in replies.values():
-            for (stored, keys, size_bytes), lifetimes in zip(
-                one.sizes, chain(one.lifetimes, repeat((0, 0))), strict=False
-            ):
+            for (stored, keys, size_bytes), ttls in zip(one.sizes, chain(one.ttls, repeat((0, 0))), strict=False):
                 if keys and (not upto or _position(stored) <= upto):
-                    sums[stored] = _added(
-                        BucketSize(bucket_name(stored), keys, size_bytes, *lifetimes), sums.get(stored)
-                    )
+                    sums[stored] = _added(BucketSize(bucket_name(stored), keys, size_bytes, *ttls), sums.get(stored))
             await pause(self._ports, 0)
         live = [stored for stored in sorted(sums, key=_position) if view.bucket_epochs.is_live(stored)]
         if len(live) > limit:
@@ -211,7 +207,7 @@ class BucketCensus:
             if any(self._counts(view.placements[partition], ask) for view in views):
                 await self._seek(heads, partition, start, end)
         sizes: list[tuple[bytes, int, int]] = []
-        lifetimes: list[tuple[int, int]] = []
+        ttls: list[tuple[int, int]] = []
         listed = 0
         while heads:
             position, tally = heads[0][0], _Tally()
@@ -225,12 +221,12 @@ class BucketCensus:
                     await self._seek(heads, partition, prefix_end(position), end)
             if tally.live:
                 sizes.append((stored, *tally.estimate()))
-                lifetimes.append(tally.lifetimes())
+                ttls.append(tally.ttls())
                 # For each tiny bucket here, the other members probably find as many. The page must hold them all.
                 listed += max(1, len(ask.members) // tally.partitions)
             if heads and (listed >= ask.limit or clock.monotonic_ms() >= ends_ms):
-                return CensusReply(ask.id, Status.OK, sizes, stored, lifetimes)
-        return CensusReply(ask.id, Status.OK, sizes, b"", lifetimes)
+                return CensusReply(ask.id, Status.OK, sizes, stored, ttls)
+        return CensusReply(ask.id, Status.OK, sizes, b"", ttls)
 
     def _counts(self, placement: Placement, ask: CensusAsk) -> bool:
         return next((member for member in placement.all_replicas if member in ask.members), 0) == self._ports.number

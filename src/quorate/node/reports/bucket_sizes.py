@@ -39,10 +39,9 @@ class SizesPage(msgspec.Struct, frozen=True):
     """False if no replica of some partition was asked. Its keys are then missing from the figures."""
 
 
-# The request for an exact number of keys (`node.reports.key_count`).
-
-
 class CountRequest(NamedTuple):
+    """A request for the exact number of keys (`node.reports.key_count`)."""
+
     bucket: bytes
     """The only bucket to count, or empty for all."""
     counts: Callable[[bytes], bool]

@@ -43,7 +43,7 @@ class CensusReply(PeerReply, frozen=True, tag=113):
     """The figures of each bucket, as (stored bucket, keys, bytes)."""
     upto: BucketOrAll
     """The last stored bucket that this reply covers; empty if it covers all."""
-    lifetimes: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
+    ttls: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
     """For each entry of `sizes`, the number of keys with a TTL, and their mean remaining milliseconds."""
 
 

@@ -1,7 +1,7 @@
 """Writes many records to their replicas with one message for each member.
 
 A replica treats a block as it would treat a `Write` of each record: only before the deadline, under the same ring, and
-while it accepts writes. It checks this before every step, because the block waits for its turns. A block that is given
+while it accepts writes. It checks this before every step, because the steps wait for admission. A block that is given
 up halfway does no harm, as the sender repeats it.
 """
 
@@ -19,10 +19,10 @@ from quorate.base.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX
 from quorate.base.ranges import Body, StorageKey
 from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.repair.blocks import Block, BlockMerge
-from quorate.dynamo.repair.messages import BlockReply, WriteBlock
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together
 from quorate.node.context import NodeContext
+from quorate.node.restore.messages import BlockReply, WriteBlock
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(

@@ -38,7 +38,7 @@ def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
 
 
 def _is_counter(found: GetResult) -> bool:
-    return any(mark.name == COUNTER for mark in found.context.marks)
+    return any(reset.name == COUNTER for reset in found.context.marks)
 
 
 def _writers(elements: Elements) -> set[int]:

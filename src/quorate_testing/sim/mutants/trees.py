@@ -7,9 +7,10 @@ from typing import Any
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.blocks import BlockMerge
 from quorate.dynamo.repair.exchange import Exchange
-from quorate.dynamo.repair.tree_documents import load_trees
 from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.versions.records import RecordStore
+from quorate.node import node
+from quorate.node.repair.saved_trees import load_trees, shape_of
 from quorate_testing.sim.faults import DAYS, MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -92,7 +93,7 @@ def trees_do_not_hear_of_removals(patches: Patches) -> None:
 )
 def the_walk_counts_again_what_writes_have_counted(patches: Patches) -> None:
     def update(self: Any, key: bytes, delta: int) -> None:
-        self._forests[self.scheme_of(key)].update(key, delta)
+        self.forests[self.scheme_of(key)].update(key, delta)
 
     patches.replace(Trees, "_update_with_care", update)
 
@@ -104,9 +105,7 @@ def the_walk_counts_again_what_writes_have_counted(patches: Patches) -> None:
     "an unclean stop must follow a clean one",
 )
 def trees_on_the_disk_are_always_believed(patches: Patches) -> None:
-    def start(self: Any) -> None:
-        self._unhashed = dict.fromkeys(load_trees(self._engine, self._shape(), self._forests) or [], b"")
-        self._choose_update()
-        self._walk_soon()
+    def start_trees(engine: Any, trees: Trees) -> None:
+        trees.start(load_trees(engine, shape_of(trees), trees.forests) or [])
 
-    patches.replace(Trees, "start", start)
+    patches.replace(node, "start_trees", start_trees)

@@ -15,12 +15,13 @@ from quorate.base.ports import Space
 from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.repair.exchange import FILL_SETTLE_PARTITIONS_MIN, SETTLE_MS
-from quorate.dynamo.repair.messages import BlockReply, FillKeys, LeafKeysReply, TreeRoots, WriteBlock
+from quorate.dynamo.repair.messages import FillKeys, LeafKeysReply, TreeRoots
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.messages import CODEC
+from quorate.node.restore.messages import BlockReply, WriteBlock
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.bootstrap_cluster import come_back_empty, until_filled
 from tests.unit.bucket_commands import restore

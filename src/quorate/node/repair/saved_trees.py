@@ -7,6 +7,7 @@ shape. Every document has a checksum.
 
 from __future__ import annotations
 
+import logging
 from array import array
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -14,9 +15,15 @@ from typing import Final
 import msgspec
 import xxhash
 
+from quorate.base.errors import StorageError
 from quorate.base.ports import Engine, Space, WriteOperation
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.repair.merkle import Forest
+from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.schemes import Scheme
+from quorate.dynamo.versions.storage import Storage
+
+log = logging.getLogger(__name__)
 
 PREFIX: Final = b"tree:"
 _PREFIX_END: Final = b"tree;"
@@ -44,6 +51,36 @@ class _Head(msgspec.Struct, frozen=True, array_like=True):
     documents: int
     unhashed: list[int]
     """The partitions whose trees were not exact at the stop. Any other partition without a document is empty."""
+
+
+def shape_of(trees: Trees) -> Shape:
+    return Shape(trees.partitions, trees.leaf_count, trees.default_scheme, trees.special)
+
+
+def start_trees(engine: Engine, trees: Trees) -> None:
+    """Start `trees` with what a clean stop has saved. Raises `StorageError`, after which nothing may be written."""
+    may_load = engine.report.clean and not engine.report.fresh
+    unhashed = load_trees(engine, shape_of(trees), trees.forests) if may_load else None
+    remove_trees(engine)
+    trees.start(unhashed)
+
+
+def stop_trees(engine: Engine, read_only_mode: ReadOnlyMode, storage: Storage) -> None:
+    """Save the trees at a clean stop, if they match the disk. No record may be written afterwards."""
+    trees, commits = storage.trees, storage.commits
+    if read_only_mode.broken or commits.failed or commits.queued_between(b"", b"\xff\xff"):
+        log.info("the hash trees are not saved; the next start rebuilds them")
+        return
+    try:
+        save_trees(engine, shape_of(trees), trees.forests, trees.inexact_partitions())
+    except StorageError as error:
+        log.warning("cannot save the hash trees; the next start rebuilds them: %s", error)
+    else:
+        trees.update = _refuse
+
+
+def _refuse(key: bytes, delta: int) -> None:
+    raise AssertionError("nothing is written after the hash trees were saved")
 
 
 def save_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest], unhashed: Sequence[int]) -> None:
