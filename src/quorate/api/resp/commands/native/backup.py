@@ -41,7 +41,7 @@ HOLD_MAX_MS: Final = 60_000
 
 
 def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
-    """KV.BACKUP START folder id [FULL] [REGION] | STATUS | PAUSE stage | PRUNE folder keep"""
+    """KV.BACKUP START folder id [FULL] [REGION] | STATUS | DONE id | PAUSE stage | PRUNE folder keep"""
     backups = _backups(connection)
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"STATUS"]:
@@ -49,6 +49,8 @@ def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
         case [b"START", folder, name, *options] if {one.upper() for one in options} <= {b"FULL", b"REGION"}:
             full, regional = (any(one.upper() == word for one in options) for word in (b"FULL", b"REGION"))
             backups.start(_path(folder), _id(name), full, regional, connection.pending_reply().tell)
+        case [b"DONE", name]:
+            backups.record(_id(name), connection.pending_reply().tell)
         case [b"PAUSE", stage] if stage.upper().decode("latin-1") in PAUSE_STAGES:
             backups.pause(stage.upper().decode(), connection.pending_reply().tell)
         case [b"PRUNE", folder, keep]:
@@ -56,7 +58,7 @@ def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
                 _path(folder), integer(keep, "the number to keep", 1, KEEP_MAX), connection.pending_reply().tell
             )
         case _:
-            raise CallerError("KV.BACKUP takes START folder id [FULL], or STATUS, or PRUNE folder keep")
+            raise CallerError("KV.BACKUP takes START folder id [FULL], STATUS, DONE id, or PRUNE folder keep")
 
 
 def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
