@@ -48,9 +48,10 @@ DIFFERENCES = [
     ),
     Difference("functions", "FCALL value 0"),
     Difference(
-        "geospatial commands, lifetimes of hash fields, modules, `SORT`, `DUMP`, `RESTORE`, `OBJECT`, `MONITOR`",
-        "GEOADD key 1 1 value",
+        "TTLs of hash fields, modules, `MONITOR`",
+        "HEXPIRE key 1 FIELDS 1 value",
     ),
+    Difference("the payload of `DUMP`, and the replies of `OBJECT`"),
     Difference("`WAIT`, `WAITAOF`"),
     Difference("keyspace notifications"),
     Difference("`INCR` returns each number once"),

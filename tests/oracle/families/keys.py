@@ -53,6 +53,13 @@ DBSIZE
 DBSIZE
 DBSIZE key
 RANDOMKEY
+DUMP key
+RESTORE NEW 0 value
+RESTORE NEW -1 value
+OBJECT ENCODING key
+OBJECT REFCOUNT key
+OBJECT IDLETIME key
+OBJECT FREQ key
 FLUSHDB
 FLUSHALL ASYNC
 FLUSHALL junk
@@ -64,6 +71,8 @@ WORDS = {
 COMPARED = {
     "KEYS": in_any_order,
     "RANDOMKEY": of_one_type,
+    "DUMP": of_one_type,
+    "OBJECT": of_one_type,
     "TTL": about_as_long,
     "EXPIRETIME": about_as_long,
     "PTTL": about_as_long_ms,

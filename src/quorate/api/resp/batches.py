@@ -202,7 +202,8 @@ def _keys_of(connection: RespConnection, command: Command, arguments: list[bytes
 
 def _use_of(command: Command, keys: list[Key] | None, transactional: set[bytes]) -> _Use | None:
     writes, blocks = "write" in command.flags, BLOCKING in command.flags
-    if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags and not blocks:
+    runs_on_copies = command.first_key and command.run is not None
+    if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags and not runs_on_copies:
         return _Use(command.name, None, writes, False)
     if keys is None:
         return None

@@ -266,7 +266,7 @@ class BlockedClient:
             keep_alive(self._connection.transport)
             if self._ends_ms is not None:
                 left_ms = max(0.0, self._ends_ms - server.clock.monotonic_ms())
-                self._deadline = Timer(server.scheduler, left_ms, self._on_deadline)
+                self._deadline = Timer(server.scheduler, left_ms, self.unblock)
         if self._serving:
             line = self._serving.popleft()
             line.on_nothing(self._seen[line.key])
@@ -301,8 +301,8 @@ class BlockedClient:
         if self._joining:
             self._proceed()
 
-    def _on_deadline(self) -> None:
-        self._timed_out = True
+    def unblock(self, reply: bytes | None = None) -> None:
+        self._timed_out, self._null = True, reply or self._null
         self.advance()
 
     def _requeue(self) -> None:

@@ -19,6 +19,7 @@ from quorate.base.keyspace import split_name
 from quorate.data.keys import STREAMS_NEED, Key, require_no_conflicts, require_writable
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.data.types.bitmaps import BITS_NEED
+from quorate.data.types.geo import IN_PLACE_NEEDS
 from quorate.data.types.lists import LISTS_NEED
 from quorate.node.crdt.elements import LIST, STREAM
 from quorate.node.store import KeyStore
@@ -47,6 +48,8 @@ def check_queued(store: KeyStore, command: Command, arguments: list[bytes], data
     """Raise `CallerError` if a command on the keys `names` is certain to fail in a MULTI."""
     if NOT_IN_TRANSACTIONS in command.flags:
         raise CallerError(f"'{command.name}' is not allowed inside a transaction")
+    if command.name == "client" and arguments[1].upper() == b"REPLY":
+        raise CallerError("CLIENT REPLY is not allowed inside a transaction; send it before MULTI")
     if command.name == "select" and database_number(arguments[1]) != database:
         raise CallerError("a transaction cannot change the database; send SELECT before MULTI")
     if not command.first_key or not store.serves:
@@ -71,6 +74,10 @@ def _need_of(command: Command, arguments: list[bytes], keys: list[Key]) -> tuple
         return keys, f"{name.upper()} needs"
     if name in _HAS_CONDITION and _HAS_CONDITION[name](arguments):
         return keys, "conditions need"
+    if name == "sort":
+        return keys[1:], LISTS_NEED
+    if command.group == "geo" and keys[0] in keys[1:]:
+        return keys, IN_PLACE_NEEDS
     if name == "renamenx":
         return keys[1:], "conditions need"
     if (

@@ -10,9 +10,10 @@ from collections.abc import Callable
 from typing import cast
 
 from quorate.api.resp import replies
-from quorate.api.resp.command import Command, Handler
+from quorate.api.resp.command import ANY_NUMBER, WRITE, Command, Handler
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import PendingReply
+from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
@@ -105,6 +106,28 @@ def on_keys(
         name, handler_of(run), arguments_min, arguments_max, summary, flags, *keys, group, False, count_at
     )
     command.run = run
+    return command
+
+
+def with_optional_target(
+    name: str,
+    run: DataCommand,
+    arguments_min: int,
+    summary: str,
+    group: str,
+    target_of: Callable[[list[bytes]], bytes | None],
+) -> Command:
+    """Define a command that reads its first argument, and writes the key that `target_of` finds in a STORE option."""
+
+    def find_keys(arguments: list[bytes]) -> list[bytes]:
+        try:
+            target = target_of(arguments)
+        except CallerError:
+            target = None  # The handler refuses the command with the same error.
+        return arguments[1:2] if target is None else [arguments[1], target]
+
+    command = on_key(name, run, arguments_min, ANY_NUMBER, summary, (*WRITE, "movablekeys"), group)
+    command.find_keys, command.on_one_key = find_keys, False
     return command
 
 

@@ -142,6 +142,7 @@ class Command:
             self.count_at,
         )
         command.run = self.run
+        command.on_one_key = self.on_one_key
         command.find_keys = self.find_keys
         command.target_database = self.target_database
         return command

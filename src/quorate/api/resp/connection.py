@@ -56,6 +56,9 @@ class Blocked(Protocol):
     def wake(self) -> None:
         """Called when earlier blocking commands have ended, or the connection or its rights have changed."""
 
+    def unblock(self, reply: bytes | None) -> None:
+        """End the wait as if it had timed out, or with this `reply`."""
+
 
 class RespConnection(Client):
     """The `asyncio.Protocol` of one client. It does not inherit from that class, because a compiled class cannot."""
@@ -81,6 +84,8 @@ class RespConnection(Client):
         self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None  # See `after_earlier_commands`.
         self.client_release, self._former_names = server.presumed_release, server.first_release_names
         self.name, self.address = b"", ""
+        self.library: dict[bytes, str] = {}  # The fields of CLIENT SETINFO.
+        self.muting: replies.Muting | None = None  # Set by the first CLIENT REPLY.
         self.blocked: dict[PendingReply, Blocked] = {}  # Blocking commands without a reply, oldest first.
         self.deferred: dict[PendingReply, Callable[[None], None]] = {}  # See `when_next`.
         self.unordered = False  # True if the client has turned off the ordering of commands on the same key.
@@ -420,6 +425,8 @@ class RespConnection(Client):
         if bodies:
             joined = bodies[0] if len(bodies) == 1 else b"".join(bodies)
             self.held_bytes -= len(joined)
+            if self.muting is not None:
+                joined = self.muting.audible(bodies, self.subscriber is not None and not self.resp3)
             transport.write(joined)
         if counts:
             self.count_memory()

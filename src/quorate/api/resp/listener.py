@@ -6,6 +6,7 @@ limits with a single timer.
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -44,6 +45,14 @@ class Client(Pipeline):
         self.number = number  # The id that CLIENT ID shows.
         self.stranger = True
         """True until the client has run a command while authenticated. Strangers are evicted first."""
+
+    @property
+    def transport(self) -> asyncio.Transport | None:
+        raise NotImplementedError
+
+    @property
+    def encrypted(self) -> bool:
+        raise NotImplementedError
 
     def flush(self) -> None:
         raise NotImplementedError
@@ -112,6 +121,7 @@ class RespListener:
         self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None  # Raises `CallerError`.
         self.scheduler = scheduler
         self.command_log = CommandLog()
+        self.counts_at_reset: dict[str, float] = {}  # INFO subtracts these after CONFIG RESETSTAT.
         self.key_counts = KeyCounts(store, clock, scheduler)
         self.activity: Activity | None = None  # None in tests, as is `measures`.
         self.measures: Measures | None = None

@@ -105,6 +105,22 @@ def parse_options(arguments: list[bytes], start: int, known: dict[bytes, Convert
     return options
 
 
+def clauses(arguments: list[bytes], start: int, known: dict[bytes, int]) -> list[tuple[bytes, list[bytes]]]:
+    """Split `arguments[start:]` into options, which may repeat. `known` has the number of values of each."""
+    found = []
+    at = start
+    while at < len(arguments):
+        name = arguments[at].upper()
+        if name not in known:
+            raise CallerError(_unknown(arguments[at], known))
+        end = at + 1 + known[name]
+        if end > len(arguments):
+            raise CallerError(f"syntax error: option {name.decode()} lacks a value")
+        found.append((name, arguments[at + 1 : end]))
+        at = end
+    return found
+
+
 def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
     """Return the keys that follow the `numkeys` argument at position `at`. Raises `CallerError` with Redis's
     wording."""
@@ -123,19 +139,19 @@ def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
 
 def transact_clauses(arguments: list[bytes]) -> list[tuple[bytes, bytes, list[bytes]]]:
     """Split KV.TRANSACT into its clauses, each a verb, a key and further arguments. Raises `CallerError`."""
-    clauses = []
+    found = []
     at = 1
     while at < len(arguments):
         verb = arguments[at].upper()
         end = at + _CLAUSE_LENGTHS.get(verb, len(arguments))
         if end > len(arguments):
             raise CallerError("the clauses are: IF key context, PUT key value content-type ttl, DEL key")
-        clauses.append((verb, arguments[at + 1], arguments[at + 2 : end]))
+        found.append((verb, arguments[at + 1], arguments[at + 2 : end]))
         at = end
-    return clauses
+    return found
 
 
-def _unknown(name: bytes, known: Mapping[bytes, Convert]) -> str:
+def _unknown(name: bytes, known: Mapping[bytes, object]) -> str:
     shown = name[:32].decode("latin-1")
     if not known:
         return f"syntax error: unknown option '{shown}'; there are none"

@@ -6,6 +6,7 @@ verbatim strings, because several clients mishandle them.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import quote_from_bytes
@@ -19,6 +20,12 @@ from quorate.base.limits import COMMAND_BYTES_MAX, ERROR_REPLY_BYTES_MAX
 OK: Final = b"+OK\r\n"
 PONG: Final = b"+PONG\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
+REPLY_ON: Final = b"\0on"
+"""A prefix that turns replies on again, starting with the reply that follows it."""
+_REPLY_OFF: Final = b"\0off"
+_REPLY_SKIP: Final = b"\0skip"
+REPLY_MODES: Final = {b"ON": REPLY_ON + OK, b"OFF": _REPLY_OFF, b"SKIP": _REPLY_SKIP}
+_MESSAGE: Final = re.compile(rb"[*>][34]\r\n\$[78]\r\n[ps]?message\r\n")
 _NULL_RESP2: Final = b"$-1\r\n"
 _NULL_RESP3: Final = b"_\r\n"
 _NULL_ARRAY_RESP2: Final = b"*-1\r\n"
@@ -192,3 +199,28 @@ def _with_taken(line: bytes, taken: tuple[bytes, ...]) -> bytes:
     if not taken:
         return line
     return b"%b; taken=%b\r\n" % (line[:-2], ",".join([quote_from_bytes(one, "") for one in taken]).encode())
+
+
+class Muting:
+    """Drops the replies that CLIENT REPLY has turned off.
+
+    That command's own reply is one of `REPLY_MODES`, so a mode takes effect at its place among the replies.
+    """
+
+    def __init__(self) -> None:
+        self._mode = REPLY_ON
+
+    def audible(self, bodies: list[bytes], is_subscribed: bool) -> bytes:
+        """Join the replies that the client wants. It always gets published messages."""
+        kept = []
+        for body in bodies:
+            if body.startswith(REPLY_ON):
+                self._mode = REPLY_ON
+                kept.append(body[len(REPLY_ON) :])
+            elif body in (_REPLY_OFF, _REPLY_SKIP):
+                self._mode = _REPLY_OFF if self._mode == _REPLY_OFF else body
+            elif self._mode == REPLY_ON or (_MESSAGE.match(body) and (is_subscribed or body.startswith(b">"))):
+                kept.append(body)
+            elif self._mode == _REPLY_SKIP:
+                self._mode = REPLY_ON
+        return b"".join(kept)

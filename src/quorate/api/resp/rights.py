@@ -67,9 +67,9 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     # Each queued command is checked separately.
     **dict.fromkeys(("multi", "exec", "discard", "unwatch"), Need.NOTHING),
     "script": Need.NOTHING,  # Each command of a script is checked separately.
-    **dict.fromkeys(("readonly", "readwrite", "asking", "command", "info", "time"), Need.NOTHING),
+    **dict.fromkeys(("readonly", "readwrite", "asking", "command", "info", "time", "role", "lastsave"), Need.NOTHING),
     **dict.fromkeys(("cluster", "kv.cluster", "kv.ring"), Need.NOTHING),
-    "client": _second({b"LIST": Need.ADMIN}, Need.NOTHING),
+    "client": _second({b"LIST": Need.ADMIN, b"KILL": Need.ACTION}, Need.NOTHING),
     # Channels.
     **dict.fromkeys(("unsubscribe", "punsubscribe", "sunsubscribe"), Need.NOTHING),
     "pubsub": Need.NOTHING,  # It shows only the channels that the user may read.
@@ -98,7 +98,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     **dict.fromkeys(("slowlog", "kv.top"), Need.ADMIN),  # They show the keys and values of all users.
     # Operators' actions.
     **dict.fromkeys(("kv.plan", "kv.commit", "kv.abort", "kv.force", "kv.user"), Need.ACTION),
-    "config": _second({b"SET": Need.ACTION}, Need.ADMIN),
+    "config": _second({b"SET": Need.ACTION, b"RESETSTAT": Need.ACTION}, Need.ADMIN),
     "kv.secret": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.level": _second({b"SHOW": Need.ADMIN}, Need.ACTION),
     "kv.repair": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
@@ -108,9 +108,9 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
 }
 """The rights that each command without key arguments needs."""
 SOURCES: Final[dict[str, slice]] = {
-    "copy": slice(0, 1),
+    **dict.fromkeys(("copy", "sort", "georadius", "georadiusbymember"), slice(0, 1)),
     **dict.fromkeys(("sinterstore", "sunionstore", "sdiffstore", "pfmerge", "bitop"), slice(1, None)),
-    **dict.fromkeys(("zinterstore", "zunionstore", "zdiffstore", "zrangestore"), slice(1, None)),
+    **dict.fromkeys(("zinterstore", "zunionstore", "zdiffstore", "zrangestore", "geosearchstore"), slice(1, None)),
 }
 """The keys that a write command only reads. RENAME, SMOVE and LMOVE change their source, so they are not listed."""
 _ON_DATABASE: Final = {

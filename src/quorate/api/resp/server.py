@@ -15,6 +15,8 @@ from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
 from quorate.base.errors import CallerError
 from quorate.data.rights import Need
 
+_IDS_PER_NODE: Final = 10**11
+"""Client ids differ between nodes, or CLIENT KILL through a load balancer could hit the wrong client."""
 ARGUMENTS_SHOWN: Final = 8
 SHOWN_OF: Final = {"kv.user": 4}
 """How many arguments the audit log shows of commands whose further arguments are secret."""
@@ -88,4 +90,5 @@ class RespServer(RespListener):
     def connect(self) -> RespConnection:
         """Create the protocol object of a new connection. This is the factory for `loop.create_server`."""
         self.connections_made += 1
-        return RespConnection(self, self.connections_made, self.commands.before_login)
+        first_id = max(0, self.store.self_number() - 1) * _IDS_PER_NODE
+        return RespConnection(self, first_id + self.connections_made, self.commands.before_login)

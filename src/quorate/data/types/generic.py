@@ -28,7 +28,10 @@ from quorate.node.users.users import EVERYTHING
 
 async def type_of(session: Session, key: Key) -> str:
     """Return the key's type, as Redis's TYPE names it."""
-    found = await session.get(key)
+    return type_in(await session.get(key))
+
+
+def type_in(found: GetResult) -> str:
     if found.collection is not None:
         return TYPE_NAMES[found.collection.elements[0].name[:1]]
     return "string" if found.siblings else "none"
@@ -85,7 +88,7 @@ async def _adopt(
     """Give the target a copy of the large collection in `found`. Returns False if the target exists and must not be
     replaced."""
     assert found.collection is not None
-    there = None if overwrite else await _before_write(session, target)
+    there = None if overwrite else await before_write(session, target)
     if there is not None and there.found:
         return False
     await copied.update(session, builder, found.collection)
@@ -97,13 +100,13 @@ async def _adopt(
     try:
         await session.put(PutRequest(*target, changes=copied.adoption(there.context.clock).changes() + ttl_change))
     except Failed as error:
-        if error.failure.code is not Code.KEY_CHANGED or not (await _before_write(session, target)).found:
+        if error.failure.code is not Code.KEY_CHANGED or not (await before_write(session, target)).found:
             raise
         return False
     return True
 
 
-async def _before_write(session: Session, target: Key) -> GetResult:
+async def before_write(session: Session, target: Key) -> GetResult:
     """Read the target without a check of rights, since a write with `IF_ABSENT` needs no right to read either."""
     reader = session.fork()
     reader.account = EVERYTHING

@@ -11,7 +11,7 @@ A negative index counts from the end. A range includes both ends.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar, cast
 
@@ -183,6 +183,13 @@ async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[C
         yield _assigned(_place(last) + step, carried)
 
     return await slices.collected(session, changes())
+
+
+async def replace(session: Session, key: Key, new: Iterable[bytes]) -> int:
+    """Replace whatever the key holds by a list, and return its length."""
+    places = enumerate(new, LIST_MIDDLE + _PLACES_PER_MS * session.now_ms())
+    members = await slices.collected(session, ((place.to_bytes(8, "big"), element) for place, element in places))
+    return await elements.replace(session, key, LIST, cast("list[elements.Member]", members))
 
 
 async def _elements_in(session: Session, members: Members, span: range) -> list[Element]:

@@ -6,7 +6,7 @@ members that are added between its read and its write.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence, Set
+from collections.abc import Callable, Iterable, Sequence, Set, Sized
 from math import inf, isclose, nextafter
 from typing import Final, NamedTuple, TypeVar, cast
 
@@ -132,7 +132,7 @@ class ByRank(NamedTuple):
     last: int
     reverse: bool = False
 
-    def span(self, found: SortedSet) -> range:
+    def span(self, found: Sized) -> range:
         """Return the ascending ranks that this range covers in `found`."""
         count = len(found)
         low = max(self.first + count if self.first < 0 else self.first, 0)
@@ -176,10 +176,13 @@ Range = ByRank | Between
 async def entries_in(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:
     """Read the entries in a range, in steps if it is long. With `to_write`, they must be few enough for one write."""
     members = await elements.members_of(session, key, SORTED_SET, before_write=to_write)
-    return await _entries_of(session, key, members, chosen, to_write)
+    return await entries_of(session, key, members, chosen, to_write)
 
 
-async def _entries_of(session: Session, key: Key, members: Members, chosen: Range, to_write: bool) -> list[Entry]:
+async def entries_of(
+    session: Session, key: Key, members: Members, chosen: Range, to_write: bool = False
+) -> list[Entry]:
+    """Read a range like `entries_in`, from a sorted set that is open already."""
     found = _sorted(session, key, members)
     span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
     if to_write and len(span) > CHANGES_MAX:
@@ -228,7 +231,7 @@ def _scores_within(chosen: Range, entries: list[Entry]) -> tuple[float, float]:
     return nextafter(low, inf) if chosen.low.after else low, high if chosen.high.after else nextafter(high, -inf)
 
 
-async def _replace(session: Session, key: Key, entries: list[Entry]) -> int:
+async def replace(session: Session, key: Key, entries: list[Entry]) -> int:
     return await elements.replace(session, key, SORTED_SET, await slices.mapped(session, entries, _members))
 
 
@@ -238,7 +241,7 @@ async def store_range(session: Session, target: Key, source: Key, chosen: Range)
         return await in_place.store(session, target, SORTED_SET, SORTED_SET, _RangeInPlace(session, target, chosen))
 
     async def store(session: Session) -> int:
-        return await _replace(session, target, await entries_in(session, source, chosen, to_write=True))
+        return await replace(session, target, await entries_in(session, source, chosen, to_write=True))
 
     return await atomically_if_possible(session, [target, source], store)
 
@@ -258,7 +261,7 @@ class _RangeInPlace(NamedTuple):
 
     async def result(self, found: GetResult) -> list[elements.Member]:
         members = paged_reads.members_in(self.session, self.key, found)
-        entries = await _entries_of(self.session, self.key, members, self.chosen, to_write=True)
+        entries = await entries_of(self.session, self.key, members, self.chosen, to_write=True)
         return await slices.mapped(self.session, entries, _members)
 
 
@@ -293,7 +296,7 @@ async def store_combined(session: Session, target: Key, how: Combination) -> int
         return await in_place.store(session, target, SORTED_SET, COMBINABLE, _InPlace(session, target, how))
 
     async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
-        return await _replace(session, target, await combined(session, how, earlier))
+        return await replace(session, target, await combined(session, how, earlier))
 
     return await algebra.store(session, target, how.keys, COMBINABLE, store)
 

@@ -74,6 +74,16 @@ async def get_many(session: Session, keys: Sequence[Key]) -> list[bytes | None]:
     return [values[key] for key in keys]
 
 
+async def get_pair(session: Session, first: Key, second: Key) -> tuple[bytes, bytes]:
+    """Read two strings as of one moment. An absent key counts as empty."""
+    found: dict[Key, GetResult] = {}
+    await many_keys.read_all(session, [first, second], found.__setitem__)
+    one, other = found[first], found[second]
+    if one.collection is not None or other.collection is not None:
+        raise CallerError("The specified keys must contain string values")
+    return _value(session, one) or b"", _value(session, other) or b""
+
+
 async def get_range(session: Session, key: Key, first: int, last: int) -> bytes:
     """Return a substring. Both ends are inclusive, and negative ones count from the end."""
     value = await get(session, key) or b""

@@ -207,7 +207,7 @@ def test_info_config_and_time() -> None:
     assert session.call("CONFIG", "GET", "save") == [b"save", b""]
     session.call("HELLO", 3)
     assert session.call("CONFIG", "GET", "append*", "nosuch") == {b"appendonly": b"no"}
-    assert "CONFIG takes GET pattern, or SET name value" in session.error("CONFIG", "SET", "save")
+    assert "CONFIG takes GET pattern, SET name value" in session.error("CONFIG", "SET", "save")
     assert session.call("TIME") == [b"1700000000", b"0"]
 
 
@@ -224,7 +224,7 @@ def test_commands_about_the_connection() -> None:
     assert session.call("CLIENT", "GETNAME") == b"me"
     assert session.call("CLIENT", "SETINFO", "LIB-NAME", "x") == b"OK"
     assert session.call("CLIENT", "NO-EVICT", "on") == b"OK"
-    assert b"id=1 addr=127.0.0.1:50000 name=me " in session.call("CLIENT", "INFO")
+    assert b"id=1 addr=127.0.0.1:50000 laddr= name=me " in session.call("CLIENT", "INFO")
     assert session.call("CLIENT", "LIST").count(b"\n") == 1
     assert "no spaces" in session.error("CLIENT", "SETNAME", "a b")
     assert "'CLIENT TRACKING' with 1 arguments is not supported" in session.error("CLIENT", "TRACKING", "ON")

@@ -185,9 +185,8 @@ def test_what_cannot_be_honoured_is_refused(arguments: list[str], message: str) 
     ("name", "reason"),
     [
         ("FCALL", "use EVAL"),
-        ("SORT", "ZRANGE returns it in order"),
         ("WAIT", "KV.PUT with W"),
-        ("DUMP", "quorate export"),
+        ("MIGRATE", "quorate export"),
         ("MSETEX", "use SET for each"),
         ("HEXPIRE", "use EXPIRE"),
         ("SHUTDOWN", "quorate"),

@@ -7,7 +7,9 @@ from tests.unit.resp_session import Session
 from tests.unit.user_examples import PASSWORD, SHOP, user
 
 OPERATORS = {
+    ("CLIENT", "KILL", "ID", "9"),
     ("CLIENT", "LIST"),
+    ("CONFIG", "RESETSTAT"),
     ("CONFIG", "GET", "*"),
     ("CONFIG", "SET", "log_level", "debug"),
     ("KV.ABORT",),
@@ -49,6 +51,7 @@ WELL_FORMED = {
     "xgroup": "CREATE {} g 0",
     "xinfo": "STREAM {}",
     "memory": "USAGE {}",
+    "object": "ENCODING {}",
 }
 """The arguments of commands whose key follows a keyword."""
 

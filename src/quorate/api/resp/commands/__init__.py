@@ -11,6 +11,7 @@ from quorate.api.resp.commands import (
     all_keys,
     bitmaps,
     blocking,
+    clients,
     cluster,
     connection,
     expiry,
@@ -40,7 +41,7 @@ from quorate.api.resp.commands.native import (
     transact,
     users,
 )
-from quorate.api.resp.commands.zsets import algebra, members
+from quorate.api.resp.commands.zsets import algebra, geo, members
 from quorate.api.resp.commands.zsets import ranges as sorted_ranges
 
 _MODULES = (
@@ -55,6 +56,7 @@ _MODULES = (
     members,
     sorted_ranges,
     algebra,
+    geo,
     lists,
     blocking,
     streams,
@@ -68,6 +70,7 @@ _MODULES = (
     bucket_epochs,
     backup,
     member_changes,
+    clients,
     cluster,
     connection,
     transactions,

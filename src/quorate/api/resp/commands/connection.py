@@ -6,17 +6,17 @@ commands until a valid SELECT arrives.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, cast
+from collections.abc import Callable
+from typing import Any
 
 from quorate.api.logins import FREE_FAILURES, Login, Outcome
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.commands.clients import checked_name
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import database_number
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.limits import CLIENT_NAME_BYTES_MAX
 
 REDIS_VERSION = "7.2.0"
 """The Redis version that the node reports. Clients choose their commands by it."""
@@ -70,7 +70,7 @@ def _hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, 
             credentials = (arguments[at + 1], arguments[at + 2])
             at += 3
         elif option == b"SETNAME" and at + 1 < len(arguments):
-            name = _checked_name(arguments[at + 1])
+            name = checked_name(arguments[at + 1])
             at += 2
         else:
             shown = arguments[at][:32].decode("latin-1")
@@ -114,58 +114,6 @@ def _log_in(connection: RespConnection, user: bytes, password: bytes, accepted: 
         connection.server.scheduler.call_later(_TURNED_AWAY_AFTER_MS, turn_away)
 
 
-def client(connection: RespConnection, arguments: list[bytes]) -> None:
-    connection.client_release = first_release.LATER
-    name = arguments[1].upper()
-    count = len(arguments)
-    match name:
-        case b"SETINFO" if count == 4:
-            connection.reply(replies.OK)
-        case b"SETNAME" if count == 3:
-            connection.name = _checked_name(arguments[2])
-            connection.reply(replies.OK)
-        case b"GETNAME" if count == 2:
-            connection.reply(replies.bulk(connection.name) if connection.name else replies.null(connection.resp3))
-        case b"ID" if count == 2:
-            connection.reply(replies.integer(connection.number))
-        case b"INFO" if count == 2:
-            connection.reply(replies.bulk(_client_line(connection)))
-        case b"LIST" if count == 2:
-            connections = cast(Iterable[RespConnection], connection.server.connections.values())
-            connection.reply(replies.bulk(b"".join([_client_line(other) for other in connections])))
-        case b"NO-EVICT" | b"NO-TOUCH" if count == 3:
-            connection.reply(replies.OK)
-        case b"REPLY" if count == 3 and arguments[2].upper() != b"ON":
-            # The client will not read replies, or one less than there are, and take one for another afterwards.
-            connection.reply(replies.error("ERR", "CLIENT REPLY OFF and SKIP are not supported; the connection closes"))
-            connection.close_after_replies()
-        case b"REPLY" if count == 3:
-            connection.reply(replies.OK)
-        case _:
-            shown = arguments[1][:32].decode("latin-1")
-            known = "SETINFO, SETNAME, GETNAME, ID, INFO, LIST, NO-EVICT, NO-TOUCH"
-            raise CallerError(f"'CLIENT {shown}' with {count - 2} arguments is not supported; there are: {known}")
-
-
-def _client_line(connection: RespConnection) -> bytes:
-    seconds = (connection.server.now_ms - connection.connected_ms) / 1000
-    return b"id=%d addr=%b name=%b age=%d idle=%d qbuf=0 omem=%d resp=%d\n" % (
-        connection.number,
-        connection.address.encode(),
-        connection.name,
-        seconds,
-        connection.idle_ms() / 1000,
-        connection.held_bytes,
-        3 if connection.resp3 else 2,
-    )
-
-
-def _checked_name(name: bytes) -> bytes:
-    if len(name) > CLIENT_NAME_BYTES_MAX or not all(0x20 < byte < 0x7F for byte in name):
-        raise CallerError(f"a client's name has at most {CLIENT_NAME_BYTES_MAX} printable characters and no spaces")
-    return name
-
-
 def ping(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.PONG if len(arguments) == 1 else replies.bulk(arguments[1]))
 
@@ -207,7 +155,7 @@ def reset(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.set_unordered(False)
     connection.end_subscriptions()
     connection.log_in(connection.server.logins.initial)
-    _reply_in_database(connection, 0, b"+RESET\r\n")
+    _reply_in_database(connection, 0, (b"" if connection.muting is None else replies.REPLY_ON) + b"+RESET\r\n")
 
 
 def quit_(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -241,7 +189,6 @@ COMMANDS = [
     *BEFORE_AUTHENTICATION,
     Command("ping", ping, 1, 2, "Test the connection", CONNECTION, group="connection"),
     Command("echo", echo, 2, 2, "Return the argument", CONNECTION, group="connection"),
-    Command("client", client, 2, ANY_NUMBER, "About client connections", CONNECTION, group="connection"),
     _SELECT,
     Command("readonly", agree, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster"),
     Command("readwrite", agree, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster"),

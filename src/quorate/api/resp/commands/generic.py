@@ -1,20 +1,38 @@
-"""Commands on keys of any type: EXISTS, TYPE, DEL, COPY and RENAME."""
+"""Commands on keys of any type: EXISTS, TYPE, DEL, COPY, RENAME, SORT, DUMP, RESTORE and OBJECT."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.arguments import Convert
-from quorate.api.resp import replies
-from quorate.api.resp.call import Call, on_key, on_keys
+from quorate.api.arguments import Convert, content_type, integer, integer_option
+from quorate.api.resp import long_replies, replies
+from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
-from quorate.api.resp.options import database_number, flag, parse_options
+from quorate.api.resp.options import INTEGER_MAX, clauses, database_number, flag, integer_amount, parse_options
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
-from quorate.data.types import generic
+from quorate.data.ttls import BUCKET
+from quorate.data.typed import dumps
+from quorate.data.types import generic, sorting
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 
 _GROUP: Final = "generic"
 _COPY_OPTIONS: Final[dict[bytes, Convert]] = {b"DB": database_number, b"REPLACE": flag}
+_SORT_OPTIONS: Final = {b"BY": 1, b"GET": 1, b"LIMIT": 2, b"ASC": 0, b"DESC": 0, b"ALPHA": 0}
+_RESTORE_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"REPLACE": flag,
+    b"ABSTTL": flag,
+    b"IDLETIME": integer_option("IDLETIME", 0, INTEGER_MAX, beyond="Invalid IDLETIME value, must be >= 0"),
+    b"FREQ": integer_option("FREQ", 0, 255, beyond="Invalid FREQ value, must be >= 0 and <= 255"),
+}
+_ENCODINGS: Final = {
+    "hash": b"hashtable",
+    "set": b"hashtable",
+    "zset": b"skiplist",
+    "list": b"quicklist",
+    "stream": b"stream",
+}
+"""Each type has one encoding here. OBJECT gives it the name that Redis uses for large values of that type."""
 
 
 async def exists(call: Call, arguments: list[bytes]) -> bytes:
@@ -53,6 +71,66 @@ async def renamenx(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await generic.rename(call, source, target, overwrite=False))
 
 
+def _parse_sort(arguments: list[bytes], may_store: bool = True) -> list[tuple[bytes, list[bytes]]]:
+    return clauses(arguments, 2, {**_SORT_OPTIONS, b"STORE": 1} if may_store else _SORT_OPTIONS)
+
+
+def _target_of_sort(arguments: list[bytes]) -> bytes | None:
+    store = dict(_parse_sort(arguments)).get(b"STORE")
+    return None if store is None else store[0]
+
+
+async def sort(call: Call, arguments: list[bytes]) -> bytes:
+    """SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]"""
+    given = _parse_sort(arguments, may_store=arguments[0].upper() == b"SORT")
+    options, orders = dict(given), [name for name, _ in given if name in (b"ASC", b"DESC")]
+    offset, count = map(integer_amount, options.get(b"LIMIT", [b"0", b"-1"]))
+    by, get = options[b"BY"][0] if b"BY" in options else None, [values[0] for name, values in given if name == b"GET"]
+    how = sorting.Sort(call.key, by, get, offset, count, orders[-1:] == [b"DESC"], b"ALPHA" in options)
+    source = call.key(arguments[1])
+    if b"STORE" in options:
+        return replies.integer(await sorting.store(call, call.key(options[b"STORE"][0]), source, how))
+    found = await sorting.read(call, source, how)
+    return await long_replies.array(call, found, lambda value: replies.optional(value, call.resp3))
+
+
+async def dump(call: Call, arguments: list[bytes]) -> bytes:
+    return replies.optional(await dumps.dump(call, call.key(arguments[1])), call.resp3)
+
+
+async def restore(call: Call, arguments: list[bytes]) -> bytes:
+    """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME s] [FREQ n]. The last two only matter for eviction."""
+    options = parse_options(arguments, 4, _RESTORE_OPTIONS)
+    ttl_ms = integer(arguments[2], "the TTL", 0, INTEGER_MAX, beyond="Invalid TTL value, must be >= 0")
+    expiry_ms = ttl_ms + (0 if b"ABSTTL" in options else call.now_ms()) if ttl_ms else BUCKET
+    kind, value = dumps.parse(arguments[3])
+    key, checked = call.key(arguments[1]), content_type(kind, "the content type")
+    is_done = await dumps.restore(call, key, checked, value, expiry_ms, b"REPLACE" in options)
+    return replies.OK if is_done else replies.error("BUSYKEY", "Target key name already exists.")
+
+
+async def object_(call: Call, arguments: list[bytes]) -> bytes:
+    """OBJECT ENCODING | REFCOUNT | IDLETIME key. Reads are not tracked, so IDLETIME counts from the last write."""
+    action = arguments[1].upper()
+    if action not in (b"ENCODING", b"REFCOUNT", b"IDLETIME", b"FREQ") or len(arguments) != 3:
+        raise CallerError(
+            "unknown subcommand or wrong number of arguments; use OBJECT ENCODING, REFCOUNT or IDLETIME key"
+        )
+    found = await call.get(call.key(arguments[2]))
+    if not found.found:
+        return replies.null(call.resp3)
+    if action == b"FREQ":
+        raise CallerError("An LFU maxmemory policy is not selected, access frequency not tracked.")
+    if action == b"ENCODING":
+        return replies.bulk(_ENCODINGS.get(generic.type_in(found), b"raw"))
+    idle_ms = call.now_ms() - ((found.collection or found.siblings[-1]).time >> LOGICAL_BITS)
+    return replies.integer(1 if action == b"REFCOUNT" else max(0, idle_ms // 1000))
+
+
+_SORT: Final = with_optional_target("sort", sort, 2, "Sort a list, set or sorted set", _GROUP, _target_of_sort)
+_SORT_RO: Final = on_key("sort_ro", sort, 2, ANY_NUMBER, "SORT without STORE", READ, _GROUP)
+for _command in (_SORT, _SORT_RO):
+    _command.lists, _command.on_one_key = True, False  # Their patterns may name any key.
 _COPY: Final = on_keys("copy", copy, 3, ANY_NUMBER, "Copy a value to another key", WRITE, _GROUP, (1, 2, 1))
 _COPY.target_database = _database_of_copy
 
@@ -63,6 +141,11 @@ COMMANDS = [
     on_keys("del", del_, 2, ANY_NUMBER, "Delete keys", WRITE, _GROUP),
     on_keys("unlink", del_, 2, ANY_NUMBER, "Delete keys", WRITE, _GROUP),
     _COPY,
+    _SORT,
+    _SORT_RO,
+    on_key("dump", dump, 2, 2, "A key's value in the form that RESTORE takes", READ, _GROUP),
+    on_key("restore", restore, 4, ANY_NUMBER, "Create a key from the result of DUMP", WRITE, _GROUP),
+    on_keys("object", object_, 2, ANY_NUMBER, "The encoding or idle time of a key", READ, _GROUP, (2, 2, 1)),
     on_keys("rename", rename, 3, 3, "Give a value another key", WRITE, _GROUP, (1, 2, 1)),
     on_keys("renamenx", renamenx, 3, 3, "Give a value another key if that does not exist", WRITE, _GROUP, (1, 2, 1)),
 ]

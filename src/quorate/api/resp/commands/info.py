@@ -60,18 +60,37 @@ def _memory(server: RespListener, account: Account) -> Fields:
     return fields | {"mem_clients_normal": clients, "maxmemory": 0, "maxmemory_policy": "noeviction"}
 
 
-def _stats(server: RespListener, account: Account) -> Fields:
-    usages = server.command_log.usages.values()
-    fields: Fields = {
-        "total_connections_received": server.connections_made,
-        "total_commands_processed": sum([usage.calls for usage in usages]),
-        "instantaneous_ops_per_sec": server.commands_per_s,
-        "total_error_replies": sum([usage.failed + usage.rejected for usage in usages]),
-        "evicted_keys": 0,
-    }
+def _counts(server: RespListener) -> dict[str, float]:
+    """Return the node's counters, which never decrease."""
+    counts: dict[str, float] = {"connections": server.connections_made}
+    for name, usage in server.command_log.usages.items():
+        counts |= {f"{field} {name}": getattr(usage, field) for field in ("calls", "total_ms", "rejected", "failed")}
     if server.measures is not None:
         gets = server.measures.gets
-        fields |= {"keyspace_hits": gets["ok"] + gets["siblings"], "keyspace_misses": gets["not_found"]}
+        counts |= {"hits": gets["ok"] + gets["siblings"], "misses": gets["not_found"]}
+    return counts
+
+
+def reset_counts(server: RespListener) -> None:
+    """CONFIG RESETSTAT. It affects only INFO, because the node's metrics must keep growing."""
+    server.counts_at_reset = _counts(server)
+
+
+def _since_reset(server: RespListener) -> dict[str, float]:
+    return {name: count - server.counts_at_reset.get(name, 0) for name, count in _counts(server).items()}
+
+
+def _stats(server: RespListener, account: Account) -> Fields:
+    counts, names = _since_reset(server), server.command_log.usages
+    fields: Fields = {
+        "total_connections_received": counts["connections"],
+        "total_commands_processed": sum([counts[f"calls {name}"] for name in names]),
+        "instantaneous_ops_per_sec": server.commands_per_s,
+        "total_error_replies": sum([counts[f"failed {name}"] + counts[f"rejected {name}"] for name in names]),
+        "evicted_keys": 0,
+    }
+    if "hits" in counts:
+        fields |= {"keyspace_hits": counts["hits"], "keyspace_misses": counts["misses"]}
     return fields
 
 
@@ -81,13 +100,19 @@ def _processor(server: RespListener, account: Account) -> Fields:
 
 
 def _commands(server: RespListener, account: Account) -> Fields:
-    return {
-        f"cmdstat_{name}": f"calls={usage.calls},usec={int(1000 * usage.total_ms)},"
-        f"usec_per_call={1000 * usage.total_ms / max(1, usage.calls):.2f},"
-        f"rejected_calls={usage.rejected},failed_calls={usage.failed}"
-        for name, usage in sorted(server.command_log.usages.items())
-        if usage.calls or usage.rejected
-    }
+    counts, fields = _since_reset(server), Fields()
+    for name in sorted(server.command_log.usages):
+        calls, total_us, rejected = (
+            counts[f"calls {name}"],
+            1000 * counts[f"total_ms {name}"],
+            counts[f"rejected {name}"],
+        )
+        if calls or rejected:
+            fields[f"cmdstat_{name}"] = (
+                f"calls={calls},usec={int(total_us)},usec_per_call={total_us / max(1, calls):.2f},"
+                f"rejected_calls={rejected},failed_calls={counts[f'failed {name}']}"
+            )
+    return fields
 
 
 def _keyspace(server: RespListener, account: Account) -> Fields:

@@ -1,4 +1,4 @@
-"""COMMAND, CONFIG, TIME, SLOWLOG, MEMORY USAGE and KV.TOP, with which clients and tools inspect the server."""
+"""Commands with which clients and tools inspect the server, such as COMMAND, CONFIG, SLOWLOG and MEMORY USAGE."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command
 from quorate.api.resp.commands.connection import REDIS_VERSION
+from quorate.api.resp.commands.info import reset_counts
 from quorate.api.resp.commands.refused import REASONS
 from quorate.api.resp.connection import RespConnection
 from quorate.base.databases import DATABASES
@@ -105,7 +106,7 @@ def _keys_of(entry: Command | None, arguments: list[bytes]) -> list[bytes]:
 
 
 def config(connection: RespConnection, arguments: list[bytes]) -> None:
-    """CONFIG GET pattern …, or CONFIG SET name value … for the settings that can change while the node runs."""
+    """CONFIG GET pattern … | SET name value … | RESETSTAT. SET takes the settings that can change at run time."""
     action, server = arguments[1].upper(), connection.server
     if action == b"SET" and len(arguments) > 3 and len(arguments) % 2 == 0:
         texts = [argument.decode("utf-8", "replace") for argument in arguments[2:]]
@@ -118,8 +119,12 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         _change_settings(connection, _without_fixed(changes))
         connection.reply(replies.OK)
         return
+    if action == b"RESETSTAT" and len(arguments) == 2:
+        reset_counts(server)
+        connection.reply(replies.OK)
+        return
     if action != b"GET" or not 3 <= len(arguments) <= 2 + _PATTERNS_MAX:
-        raise CallerError("CONFIG takes GET pattern, or SET name value")
+        raise CallerError("CONFIG takes GET pattern, SET name value, or RESETSTAT")
     known = {
         **{name.encode(): value.encode() for name, value in server.settings().items()},
         **{name.encode(): b"%d" % value for name, value in _log_settings(server.command_log).items()},
@@ -148,6 +153,16 @@ def _config_matches(names: Iterable[bytes], patterns: list[bytes]) -> list[bytes
         raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes")
     globs = [compile_glob(pattern.lower()) for pattern in patterns]
     return [name for name in names if any(matches(glob, name) for glob in globs)]
+
+
+def role(connection: RespConnection, arguments: list[bytes]) -> None:
+    """Every node accepts writes, so each is a master without Redis replicas."""
+    connection.reply(replies.encode(["master", 0, []], connection.resp3))
+
+
+def lastsave(connection: RespConnection, arguments: list[bytes]) -> None:
+    """Every write is stored before its reply, so the data is saved as of now."""
+    connection.reply(replies.integer(connection.server.clock.wall_ms() // 1000))
 
 
 def time(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -220,6 +235,8 @@ def kv_top(connection: RespConnection, arguments: list[bytes]) -> None:
 COMMANDS = [
     Command("command", command, 1, ANY_NUMBER, "What commands there are", CONNECTION, group="server"),
     Command("config", config, 2, ANY_NUMBER, "Some of the configuration", CONNECTION, group="server"),
+    Command("role", role, 1, 1, "The node's role, which is always master", CONNECTION, group="server"),
+    Command("lastsave", lastsave, 1, 1, "When the data was last stored, which is now", CONNECTION, group="server"),
     Command("time", time, 1, 1, "The server's clock", CONNECTION, group="server"),
     Command("slowlog", slowlog, 2, 3, "This node's slow commands", ADMIN, group="server"),
     on_keys("memory", memory, 3, 5, "The size of a key", READ, "server", (2, 2, 1)),

@@ -12,26 +12,17 @@ _GROUPS: dict[str, str] = {
     "every write already waits for w replicas; use KV.PUT with W to wait for more": "WAIT",
     "in a bucket with durability=fsync, every write already waits for the disks": "WAITAOF",
     "use SET for each key, inside MULTI if they must change together": "MSETEX",
-    "values are opaque bytes; GET the whole value": "LCS",
     "use COPY with DB, and then DEL": "SWAPDB MOVE",
-    "sort in the client, or keep a sorted set: ZRANGE returns it in order": "SORT SORT_RO",
     "fields have no TTLs of their own; use EXPIRE on the hash, or a key for each field": (
         "HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HPERSIST HEXPIRETIME HPEXPIRETIME HGETEX HSETEX"
     ),
     "another client could change the field between the two steps; use HGET and HDEL": "HGETDEL",
-    "there are no geospatial indexes; use one key for each place, with its geohash after a {tag}, and KV.RANGE": (
-        "GEOADD GEODIST GEOHASH GEOPOS GEOSEARCH GEOSEARCHSTORE GEORADIUS "
-        "GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO"
-    ),
-    "values have no encodings here; TYPE shows the type of a key": "OBJECT",
     "use the quorate command to manage nodes": (
-        "SHUTDOWN SAVE BGSAVE BGREWRITEAOF LASTSAVE REPLICAOF SLAVEOF SYNC PSYNC REPLCONF ROLE FAILOVER MODULE "
+        "SHUTDOWN SAVE BGSAVE BGREWRITEAOF REPLICAOF SLAVEOF SYNC PSYNC REPLCONF FAILOVER MODULE "
         "DEBUG PFDEBUG PFSELFTEST LOLWUT"
     ),
     "SLOWLOG and `quorate top` show slow commands and hot keys": "LATENCY MONITOR",
-    "COPY copies a key; `quorate export` and `quorate import` move whole buckets": (
-        "DUMP RESTORE RESTORE-ASKING MIGRATE"
-    ),
+    "use DUMP and RESTORE for a key, or `quorate export` and `quorate import` for a bucket": "MIGRATE RESTORE-ASKING",
 }
 REASONS = {name.encode(): reason for reason, names in _GROUPS.items() for name in names.split()}
 

@@ -7,18 +7,20 @@ from typing import Any, Final
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.arguments import Convert, integer
-from quorate.api.resp import pops, replies
+from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.expiry import expiry_of, invalid_time, ttl_of, ttl_options
-from quorate.api.resp.options import INTEGER_MAX, flag, float_amount, integer_amount, parse_options
+from quorate.api.resp.options import INTEGER_MAX, clauses, flag, float_amount, integer_amount, parse_options
 from quorate.base.errors import CallerError
+from quorate.data import slices
 from quorate.data.ttls import TTL_MS_MAX
-from quorate.data.types import counters, generic, strings
+from quorate.data.types import counters, generic, strings, subsequences
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 
 _GROUP: Final = "string"
+_RUNS_PER_STEP: Final = 512
 
 
 async def get(call: Call, arguments: list[bytes]) -> bytes:
@@ -125,6 +127,28 @@ async def setrange(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await strings.set_range(call, call.key(arguments[1]), offset, arguments[3]))
 
 
+async def lcs(call: Call, arguments: list[bytes]) -> bytes:
+    """LCS key key [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]"""
+    options = dict(clauses(arguments, 3, {b"LEN": 0, b"IDX": 0, b"MINMATCHLEN": 1, b"WITHMATCHLEN": 0}))
+    size_min = integer_amount(options.get(b"MINMATCHLEN", [b"0"])[0])
+    if b"LEN" in options and b"IDX" in options:
+        raise CallerError("If you want both the length and indexes, please just use IDX.")
+    first, second = await strings.get_pair(call, call.key(arguments[1]), call.key(arguments[2]))
+    found = await slices.stepped(call, subsequences.matches(first, second))
+    if b"LEN" not in options and b"IDX" not in options:
+        return replies.bulk(b"".join([first[at : at + size] for at, _, size in reversed(found)]))
+    length = sum([match.size for match in found])
+    if b"LEN" in options:
+        return replies.integer(length)
+
+    def encode(match: subsequences.Match) -> bytes:
+        ranges = [[at, at + match.size - 1] for at in match[:2]]
+        return replies.encode([*ranges, match.size] if b"WITHMATCHLEN" in options else ranges, call.resp3)
+
+    runs = await long_replies.array(call, [one for one in found if one.size >= size_min], encode, step=_RUNS_PER_STEP)
+    return replies.pairs([replies.bulk(b"matches"), runs, replies.bulk(b"len"), replies.integer(length)], call.resp3)
+
+
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT}
 _COMPARISONS: Final[dict[bytes, Convert]] = dict.fromkeys((b"IFDEQ", b"IFDNE", b"IFEQ", b"IFNE"), bytes)
 _SET_OPTIONS: Final[dict[bytes, Convert]] = {
@@ -160,6 +184,7 @@ COMMANDS = [
     on_key("strlen", strlen, 2, 2, "The size of a value in bytes", READ, _GROUP),
     on_key("getrange", getrange, 4, 4, "A part of a value", READ, _GROUP),
     on_key("substr", getrange, 4, 4, "A part of a value", READ, _GROUP),
+    on_keys("lcs", lcs, 3, ANY_NUMBER, "The longest common subsequence of two values", READ, _GROUP, (1, 2, 1)),
     on_key("digest", digest, 2, 2, "The hash of a value", READ, _GROUP),
     on_key("set", set_, 3, ANY_NUMBER, "Set a key", WRITE, _GROUP).handled_by(plain.set_or(handler_of(set_))),
     on_key("setnx", setnx, 3, 3, "Set a key if it does not exist", WRITE, _GROUP),

@@ -1,0 +1,185 @@
+"""Geospatial commands: GEOADD, GEOSEARCH and their variants."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from quorate.api.arguments import integer
+from quorate.api.resp import long_replies, replies
+from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
+from quorate.api.resp.commands.zsets import members, scores
+from quorate.api.resp.options import INTEGER_MAX, clauses
+from quorate.base.errors import CallerError
+from quorate.data import slices
+from quorate.data.types import geo, sorted_sets
+from quorate.data.types.geo import Hit, Point, Search
+
+_GROUP: Final = "geo"
+_UNITS_M: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
+_EXTRAS: Final = (b"WITHDIST", b"WITHHASH", b"WITHCOORD")
+_COMMON: Final = {b"COUNT": 1, **dict.fromkeys((b"ANY", b"ASC", b"DESC", *_EXTRAS), 0)}
+"""The options of all searches, each with the number of its values."""
+_AREAS: Final = {**_COMMON, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
+_STORES: Final = {**_COMMON, b"STORE": 1, b"STOREDIST": 1}
+_ENCODED_PER_STEP: Final = 512
+
+Options = dict[bytes, list[bytes]]
+
+
+def _point(longitude: bytes, latitude: bytes) -> Point:
+    point = Point(scores.score(longitude), scores.score(latitude))
+    if abs(point.longitude) > geo.LONGITUDE_MAX or abs(point.latitude) > geo.LATITUDE_MAX:
+        raise CallerError(f"invalid longitude,latitude pair {point.longitude:f},{point.latitude:f}")
+    return point
+
+
+def _unit_m(text: bytes) -> float:
+    if text.lower() not in _UNITS_M:
+        raise CallerError("unsupported unit provided. please use M, KM, FT, MI")
+    return _UNITS_M[text.lower()]
+
+
+def _position(score: float, resp3: bool) -> bytes:
+    texts = [(b"%.17f" % coordinate).rstrip(b"0").rstrip(b".") for coordinate in geo.point_of(score)]
+    return replies.array([b",%b\r\n" % text if resp3 else replies.bulk(text) for text in texts])
+
+
+async def geoadd(call: Call, arguments: list[bytes]) -> bytes:
+    """GEOADD key [NX | XX] [CH] longitude latitude member …, which is a ZADD with geohashes as scores."""
+    at = 2
+    while at < len(arguments) and arguments[at].upper() in (b"NX", b"XX", b"CH"):
+        at += 1
+    if (len(arguments) - at) % 3 or {b"NX", b"XX"} <= {option.upper() for option in arguments[2:at]}:
+        raise CallerError("syntax error; use GEOADD key [NX | XX] [CH] longitude latitude member …")
+
+    def pairs() -> Iterator[bytes]:
+        for place in range(at, len(arguments), 3):
+            yield b"%d" % geo.geohash(_point(arguments[place], arguments[place + 1]))
+            yield arguments[place + 2]
+
+    return await members.zadd(call, arguments[:at] + await slices.collected(call, pairs(), _ENCODED_PER_STEP))
+
+
+async def geopos(call: Call, arguments: list[bytes]) -> bytes:
+    def encode(score: float | None) -> bytes:
+        return replies.null_array(call.resp3) if score is None else _position(score, call.resp3)
+
+    found = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
+    return await long_replies.array(call, found, encode, step=_ENCODED_PER_STEP)
+
+
+async def geohash(call: Call, arguments: list[bytes]) -> bytes:
+    def encode(score: float | None) -> bytes:
+        return replies.null(call.resp3) if score is None else replies.bulk(geo.geohash_text(score))
+
+    found = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
+    return await long_replies.array(call, found, encode, step=_ENCODED_PER_STEP)
+
+
+async def geodist(call: Call, arguments: list[bytes]) -> bytes:
+    """GEODIST key member member [unit]"""
+    if len(arguments) > 5:
+        raise CallerError("syntax error; only a unit may follow the two members")
+    unit_m = _unit_m(arguments[4]) if len(arguments) == 5 else 1.0
+    one, other = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:4])
+    if one is None or other is None:
+        return replies.null(call.resp3)
+    return replies.bulk(b"%.4f" % (geo.distance(geo.point_of(one), geo.point_of(other)) / unit_m))
+
+
+def _search(name: str, options: Options) -> tuple[Search, float]:
+    """Return the search that the options describe, and its unit in metres."""
+    if (b"FROMMEMBER" in options and b"FROMLONLAT" in options) or (b"BYRADIUS" in options and b"BYBOX" in options):
+        raise CallerError("syntax error; a search has one centre and one shape")
+    if not options.keys() & {b"FROMMEMBER", b"FROMLONLAT"}:
+        raise CallerError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
+    if not options.keys() & {b"BYRADIUS", b"BYBOX"}:
+        raise CallerError(f"exactly one of BYRADIUS and BYBOX can be specified for {name}")
+    center = options[b"FROMMEMBER"][0] if b"FROMMEMBER" in options else _point(*options[b"FROMLONLAT"])
+    *texts, unit = options.get(b"BYBOX") or options[b"BYRADIUS"]
+    is_box = b"BYBOX" in options
+    names = ("width", "height") if is_box else ("radius",)
+    sizes = [scores.score(text, f"need numeric {what}") for text, what in zip(texts, names, strict=True)]
+    if min(sizes) < 0:
+        raise CallerError(f"{' or '.join(reversed(names))} cannot be negative")
+    unit_m, count = _unit_m(unit), None
+    if b"COUNT" in options:
+        count = integer(options[b"COUNT"][0], "COUNT", 1, INTEGER_MAX, beyond="COUNT must be > 0")
+    elif b"ANY" in options:
+        raise CallerError("the ANY argument requires COUNT argument")
+    width, height = (sizes[0] * unit_m, sizes[1] * unit_m) if is_box else (2 * sizes[0] * unit_m, None)
+    return Search(
+        center, width, height, _last_of(options, b"ASC", b"DESC") == b"DESC", count, b"ANY" in options
+    ), unit_m
+
+
+def _last_of(options: Options, *names: bytes) -> bytes | None:
+    return next((name for name in reversed(options) if name in names), None)
+
+
+async def _reply(call: Call, name: bytes, source: bytes, options: Options, target: bytes | None = None) -> bytes:
+    """Run a search, and return its members, or store them in `target`."""
+    how, unit_m = _search(name.decode(), options)
+    extras = [extra for extra in _EXTRAS if extra in options]
+    if target is not None:
+        if extras:
+            what = "GEOSEARCHSTORE" if name.upper() == b"GEOSEARCHSTORE" else "STORE option in GEORADIUS"
+            raise CallerError(f"{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+        scored_in = unit_m if _last_of(options, b"STORE", b"STOREDIST") == b"STOREDIST" else None
+        return replies.integer(await geo.store(call, call.key(target), call.key(source), how, scored_in))
+
+    def encode(hit: Hit) -> bytes:
+        parts = [replies.bulk(hit.member)]
+        if b"WITHDIST" in extras:
+            parts.append(replies.bulk(b"%.4f" % (hit.distance / unit_m)))
+        if b"WITHHASH" in extras:
+            parts.append(replies.integer(int(hit.score)))
+        if b"WITHCOORD" in extras:
+            parts.append(_position(hit.score, call.resp3))
+        return replies.array(parts) if extras else parts[0]
+
+    return await long_replies.array(call, await geo.search(call, call.key(source), how), encode, step=_ENCODED_PER_STEP)
+
+
+async def geosearch(call: Call, arguments: list[bytes]) -> bytes:
+    return await _reply(call, arguments[0], arguments[1], dict(clauses(arguments, 2, _AREAS)))
+
+
+async def geosearchstore(call: Call, arguments: list[bytes]) -> bytes:
+    options = dict(clauses(arguments, 3, {**_AREAS, b"STOREDIST": 0}))
+    return await _reply(call, arguments[0], arguments[2], options, arguments[1])
+
+
+def _by_radius(name: str, center: bytes, may_store: bool) -> Command:
+    """Define a variant of GEORADIUS. It takes the values of GEOSEARCH's options `center` and BYRADIUS by position."""
+    start = 4 + _AREAS[center]
+
+    def parse(arguments: list[bytes]) -> tuple[Options, bytes | None]:
+        options = dict(clauses(arguments, start, _STORES if may_store else _COMMON))
+        store = _last_of(options, b"STORE", b"STOREDIST")
+        options |= {center: arguments[2 : start - 2], b"BYRADIUS": arguments[start - 2 : start]}
+        return options, None if store is None else options[store][0]
+
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        return await _reply(call, arguments[0], arguments[1], *parse(arguments))
+
+    summary = "Members within a radius"
+    if not may_store:
+        return on_key(name, run, start, ANY_NUMBER, summary, READ, _GROUP)
+    return with_optional_target(name, run, start, summary, _GROUP, lambda arguments: parse(arguments)[1])
+
+
+COMMANDS = [
+    on_key("geoadd", geoadd, 5, ANY_NUMBER, "Add members with their positions", WRITE, _GROUP),
+    on_key("geopos", geopos, 2, ANY_NUMBER, "The positions of members", READ, _GROUP),
+    on_key("geohash", geohash, 2, ANY_NUMBER, "The geohashes of members", READ, _GROUP),
+    on_key("geodist", geodist, 4, ANY_NUMBER, "The distance between two members", READ, _GROUP),
+    on_key("geosearch", geosearch, 7, ANY_NUMBER, "Members within a circle or box", READ, _GROUP),
+    on_keys("geosearchstore", geosearchstore, 8, ANY_NUMBER, "Store the result of GEOSEARCH", WRITE, _GROUP, (1, 2, 1)),
+    _by_radius("georadius", b"FROMLONLAT", may_store=True),
+    _by_radius("georadius_ro", b"FROMLONLAT", may_store=False),
+    _by_radius("georadiusbymember", b"FROMMEMBER", may_store=True),
+    _by_radius("georadiusbymember_ro", b"FROMMEMBER", may_store=False),
+]

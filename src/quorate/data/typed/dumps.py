@@ -1,0 +1,67 @@
+"""DUMP and RESTORE, which copy one key of any type between Quorate clusters.
+
+A payload is `_MAGIC`, the value's content type, a line feed, the value, and a checksum of all that. A collection is
+dumped as its typed value. As in Redis, the TTL is not included.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+from xxhash import xxh3_64_digest
+
+from quorate.base.errors import CallerError
+from quorate.data import paged_reads, slices
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.data.ttls import TTL_MS_MAX, string_put
+from quorate.data.typed.typed_values import as_typed_put, is_typed, siblings_of
+from quorate.data.types import generic, strings
+from quorate.node.crdt.changes import ALWAYS, IF_ABSENT
+
+_MAGIC: Final = b"QUORATE1"
+_CHECKSUM_BYTES: Final = 8
+_INVALID: Final = "DUMP payload version or checksum are wrong. For data from Redis, use `quorate import`"
+
+
+async def dump(session: Session, key: Key) -> bytes | None:
+    """Return the key's payload, or None if it is absent. Of several siblings, it has the latest, as GET does."""
+    value = strings.latest(session.store, siblings_of(await paged_reads.get_whole(session, key)))
+    if value is None:
+        return None
+    body = b"%b%b\n%b" % (_MAGIC, value.content_type.encode(), value.value)
+    if len(body) + _CHECKSUM_BYTES > session.database.value_bytes_max:
+        raise CallerError(
+            f"use COPY or `quorate export`: RESTORE takes at most {session.database.value_bytes_max} bytes"
+        )
+    return body + xxh3_64_digest(body)
+
+
+def parse(payload: bytes) -> tuple[bytes, bytes]:
+    """Return the content type and the value in a payload. Raises `CallerError`."""
+    body, checksum = payload[:-_CHECKSUM_BYTES], payload[-_CHECKSUM_BYTES:]
+    if not body.startswith(_MAGIC) or xxh3_64_digest(body) != checksum:
+        raise CallerError(_INVALID)
+    content_type, _, value = body[len(_MAGIC) :].partition(b"\n")
+    return content_type, value
+
+
+async def restore(session: Session, key: Key, content_type: str, value: bytes, expiry_ms: int, overwrite: bool) -> bool:
+    """Write a dumped value. Returns False if the key exists and must not be overwritten."""
+    now_ms, is_register = session.now_ms(), session.is_register(key)
+    if 0 < expiry_ms <= now_ms:
+        if overwrite:
+            await generic.delete(session, [key])
+        return overwrite or not (await generic.before_write(session, key)).found
+    request = string_put(key, value, content_type, min(expiry_ms, now_ms + TTL_MS_MAX), now_ms)
+    if is_typed(content_type):
+        request = await slices.stepped(session, as_typed_put(request, now_ms, is_register or not session.store.serves))
+        if len(request.changes) == 1:
+            raise CallerError(_INVALID)  # No key is dumped as an empty collection.
+    else:
+        session.database.check_value(value)
+    if overwrite or is_register:
+        return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
+    there = await generic.before_write(session, key)
+    return not there.found and await generic.create(session, replace(request, changes=request.changes[1:]))

@@ -1,0 +1,162 @@
+"""Geospatial indexes. As in Redis, one is a sorted set whose scores are 52-bit geohashes.
+
+A geohash interleaves the bits of a longitude and a latitude. So each square of a grid is one range of scores, and a
+search reads only the few squares that cover its area.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from math import asin, cos, degrees, floor, isfinite, radians, sin, sqrt
+from typing import Final, NamedTuple, cast
+
+from quorate.base.errors import CallerError
+from quorate.data import slices
+from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.session import Session
+from quorate.data.transactions.runner import atomically_if_possible
+from quorate.data.types import elements, sorted_sets
+from quorate.node.crdt.elements import SORTED_SET, value_of
+from quorate.node.crdt.sorted_sets import Entry, Place
+
+LONGITUDE_MAX: Final = 180.0
+LATITUDE_MAX: Final = 85.05112878
+"""The limit of the Web Mercator projection."""
+_EARTH_RADIUS_M: Final = 6372797.560856
+_BITS: Final = 26
+"""The precision of each coordinate in a geohash."""
+_BASE_32: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
+_MEASURED_PER_STEP: Final = 512
+IN_PLACE_NEEDS: Final = "storing a search in its own source needs"
+
+
+class Point(NamedTuple):
+    longitude: float
+    latitude: float
+
+
+class Search(NamedTuple):
+    """A search in a circle or a box. Sizes are in metres."""
+
+    center: Point | bytes
+    """A point, or the member whose position is the centre."""
+    width: float
+    """The diameter, for a circle."""
+    height: float | None = None
+    """None for a circle."""
+    descending: bool = False
+    limit: int | None = None
+    stops_early: bool = False
+    """The option ANY: return the first `limit` members that are found, and not the nearest."""
+
+
+class Hit(NamedTuple):
+    distance: float
+    member: bytes
+    score: float
+
+
+def geohash(point: Point, latitude_max: float = LATITUDE_MAX) -> int:
+    return _interleaved(_index(point.longitude, LONGITUDE_MAX), _index(point.latitude, latitude_max))
+
+
+def point_of(score: float) -> Point:
+    """Return the centre of the square that a geohash stands for."""
+    bits = f"{int(score) % (1 << 64) if isfinite(score) else 0:064b}"
+    return Point(_middle(int(bits[::2], 2), LONGITUDE_MAX), _middle(int(bits[1::2], 2), LATITUDE_MAX))
+
+
+def geohash_text(score: float) -> bytes:
+    """Return the standard geohash of 11 characters, which covers all latitudes. The last is always 0."""
+    bits = geohash(point_of(score), 90.0)
+    return bytes([_BASE_32[bits >> shift & 31] for shift in range(2 * _BITS - 5, 0, -5)]) + b"0"
+
+
+def distance(one: Point, other: Point) -> float:
+    """Return the distance in metres on a sphere, by the haversine formula."""
+    first, second = radians(one.latitude), radians(other.latitude)
+    across, along = sin((second - first) / 2), sin((radians(other.longitude) - radians(one.longitude)) / 2)
+    return 2 * _EARTH_RADIUS_M * asin(min(1.0, sqrt(across * across + cos(first) * cos(second) * along * along)))
+
+
+def _index(coordinate: float, most: float) -> int:
+    return floor((coordinate + most) / (2 * most) * (1 << _BITS))
+
+
+def _middle(index: int, most: float) -> float:
+    low, high = [-most + edge / (1 << _BITS) * (2 * most) for edge in (index, index + 1)]
+    return min(most, (low + high) / 2)
+
+
+def _interleaved(column: int, row: int) -> int:
+    return int(f"{column:b}", 4) << 1 | int(f"{row:b}", 4)
+
+
+def _ranges(center: Point, width: float, height: float) -> list[tuple[int, int]]:
+    """Return ranges of scores that cover a box. They come from at most four columns and four rows of a grid."""
+    tall = min(180.0, degrees(height / 2 / _EARTH_RADIUS_M))
+    south, north = max(-LATITUDE_MAX, center.latitude - tall), min(LATITUDE_MAX, center.latitude + tall)
+    ratio = sin(min(width / 4 / _EARTH_RADIUS_M, radians(90))) / cos(radians(max(-south, north)))
+    wide = degrees(2 * asin(min(1.0, ratio)))
+    left, right = _index(center.longitude - wide, LONGITUDE_MAX) - 1, _index(center.longitude + wide, LONGITUDE_MAX) + 1
+    bottom, top = max(0, _index(south, LATITUDE_MAX) - 1), _index(north, LATITUDE_MAX) + 1
+    shift = (max(right - left, top - bottom) // 3).bit_length()
+    last = 1 << _BITS - shift
+    columns = [column % last for column in range(left >> shift, (right >> shift) + 1)]
+    columns += [last] * (0 in columns)  # Longitude 180 has a column of its own.
+    squares = {_interleaved(column, row) for column in columns for row in range(bottom >> shift, (top >> shift) + 1)}
+    return [(square << 2 * shift, square + 1 << 2 * shift) for square in sorted(squares)]
+
+
+def _hits(how: Search, center: Point, entries: list[Entry]) -> list[Hit]:
+    hits = []
+    for score, member in entries:
+        point = point_of(score)
+        away = distance(center, point)
+        if how.height is None:
+            is_inside = 2 * away <= how.width
+        else:
+            corner = Point(center.longitude, point.latitude)
+            is_inside = 2 * distance(center, corner) <= how.height and 2 * distance(corner, point) <= how.width
+        if is_inside:
+            hits.append(Hit(away, member, score))
+    return hits
+
+
+async def search(session: Session, key: Key, how: Search) -> list[Hit]:
+    """Return the members in an area, ordered by their distance from its centre."""
+    members, center = await elements.members_of(session, key, SORTED_SET), how.center
+    if not members:
+        return []
+    if isinstance(center, bytes):
+        (found,) = await elements.named_in(session, members, [SORTED_SET + center])
+        if not found:
+            raise CallerError("could not decode requested zset member")
+        center = point_of(cast(float, value_of(found)))
+    hits: list[Hit] = []
+    for low, high in _ranges(center, how.width, how.width if how.height is None else how.height):
+        square = sorted_sets.Between(Place(float(low), after=False), Place(float(high), after=False))
+        entries = await sorted_sets.entries_of(session, key, members, square)
+        if len(entries) > _MEASURED_PER_STEP // 4:
+            await session.pause()
+        for part in await slices.converted(session, entries, partial(_hits, how, center), _MEASURED_PER_STEP):
+            hits += part
+        if how.stops_early and how.limit is not None and len(hits) >= how.limit:
+            break
+    hits = await slices.in_order(session, hits)
+    return (hits[::-1] if how.descending else hits)[: how.limit]
+
+
+async def store(session: Session, target: Key, source: Key, how: Search, unit_m: float | None) -> int:
+    """Replace the target by the result of a search, and return its size. With a unit, the scores are distances."""
+    if target == source:
+        require_no_conflicts(session.store, [target], IN_PLACE_NEEDS)
+
+    def entries(hits: list[Hit]) -> list[Entry]:
+        return [(hit.score if unit_m is None else hit.distance / unit_m, hit.member) for hit in hits]
+
+    async def body(inside: Session) -> int:
+        hits = await search(inside, source, how)
+        return await sorted_sets.replace(inside, target, await slices.mapped(inside, hits, entries))
+
+    return await atomically_if_possible(session, [target, source], body)

@@ -1,0 +1,26 @@
+"""Long histories of the families whose commands rarely meet in the random episodes of all commands."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
+from tests.oracle.families import geo, sorting
+from tests.oracle.known import COMPARED
+from tests.oracle.words import lines
+
+pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redis-server")]
+
+
+@pytest.mark.parametrize("connect", ["none"], indirect=True)
+@pytest.mark.parametrize("family", [geo, sorting], ids=["geo", "sorting"])
+@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 12), marks=pytest.mark.slow)], ids=["few", "many"])
+def test_a_family_replies_as_in_redis(connect: Connect, family, seeds: range) -> None:
+    known = lines(family.COMMANDS + family.CONDITIONAL, family.WORDS)
+    for seed in seeds:
+        random = Random(seed)
+        episode = Episode([Step(random.choice(known).draw(random)) for _ in range(400)], 2 + seed % 2, 10)
+        if mismatch := first_mismatch(episode, connect, COMPARED):
+            pytest.fail(str(shortened(mismatch, lambda one: first_mismatch(one, connect, COMPARED))), pytrace=False)

@@ -1,0 +1,79 @@
+"""What the comparison with Redis cannot show of SORT, LCS and geospatial searches."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from quorate.data.types import geo
+from quorate.node.pages import members
+from tests.unit.isolated_sessions import Clients
+from tests.unit.user_examples import PASSWORD, user
+
+
+def test_the_ranges_of_a_search_cover_its_area_at_the_edges_of_the_map():
+    random, inside = Random(1), 0
+    for _ in range(300):
+        center = geo.Point(random.choice((-180, 179.99, 0, 180)), random.choice((-85.05, -60, 0, 85.05)))
+        size = 10 ** random.uniform(0, 8)
+        how = geo.Search(center, size, random.choice((None, size / 9, size * 9)))
+        ranges = geo._ranges(center, size, how.height or size)
+        assert len(ranges) <= 20
+        for _ in range(10):
+            east, north = [random.gauss(0, size / 50_000) * random.choice((0, 0.1, 1, 10)) for _ in "xy"]
+            longitude = (center.longitude + east + 180) % 360 - 180 if east else center.longitude
+            score = geo.geohash(
+                geo.Point(longitude, max(-geo.LATITUDE_MAX, min(geo.LATITUDE_MAX, center.latitude + north)))
+            )
+            if geo._hits(how, center, [(score, b"")]):
+                inside += 1
+                assert any(low <= score < high for low, high in ranges), how
+    assert inside > 500
+
+
+def test_a_search_reads_only_the_members_near_its_area(monkeypatch):
+    client, rows, bounded = Clients().client(), [], members.bounded
+    client.call("GEOADD", "map", *[part for n in range(900) for part in (n % 30, n // 30, n)])
+    monkeypatch.setattr(members, "bounded", lambda found: (rows.append(row) or row for row in bounded(found)))
+    assert client.call("GEOSEARCH", "map", "FROMLONLAT", 5, 0, "BYRADIUS", 10, "km") == [b"5"]
+    assert len(rows) < 20
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SORT carts:ids BY stock:*",
+        "SORT carts:ids GET *",
+        "SORT carts:ids ALPHA GET st*->field",
+        "SORT carts:ids ALPHA STORE carts:ok STORE stock:1",
+        "GEORADIUS carts:map 0 0 1 km STORE carts:ok STOREDIST stock:1",
+        "GEORADIUSBYMEMBER carts:map STORE 1 km STORE stock:1",
+    ],
+)
+def test_patterns_and_targets_need_the_rights_of_their_buckets(line):
+    clients = Clients()
+    clients.servers[1].logins.renew({"shop": user(write=("carts",))})
+    client = clients.client()
+    client.call("AUTH", "shop", PASSWORD)
+    client.call("SADD", "carts:ids", "stock:1", "ock:1")
+    assert "may not" in client.call(*line.replace("GET *", "ALPHA GET *").split())
+
+
+def test_sort_reads_its_patterns_inside_a_transaction_and_a_script():
+    client = Clients(3).client()
+    client.together(("RPUSH", "ids", 1, 2, 3), ("MSET", "w1", 5, "w2", 4, "w3", 6))
+    batch = (("MULTI",), ("SET", "w3", 0), ("SORT", "ids", "BY", "w*", "STORE", "ids"), ("LPOP", "ids"), ("EXEC",))
+    assert client.together(*batch)[-1] == [b"OK", 3, b"3"]
+    assert client.call("EVAL", "return redis.call('SORT', 'ids', 'DESC', 'GET', 'w*')", 0) == [b"4", b"5"]
+
+
+def test_another_client_is_answered_during_a_long_lcs():
+    clients = Clients()
+    slow, other = clients.client(), clients.client()
+    slow.call("MSET", "a", "ab" * 2_000, "b", "b" * 4_000, "long", "x" * 40_000)
+    assert "Insufficient memory" in slow.call("LCS", "a", "long")
+    slow.transport.written = other.transport.written
+    slow.send(("LCS", "a", "b", "LEN"))
+    other.send(("PING",))
+    assert other.replies() == [b"PONG", 2_000]
