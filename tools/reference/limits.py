@@ -54,10 +54,10 @@ _DATA: Final = (
      "A further [retry](../build/retries.md) is not applied, and its outcome is unknown."),
     ("Hash, list, set or sorted set", f"{limits.MEMBERS_PAGED_MAX:,} elements and {_size(limits.BYTES_PAGED_MAX)}",
      "Limits clients' writes only."),
-    ("One write of a collection", f"{limits.CELLS_MAX:,} elements and {_size(limits.CELLS_BYTES_MAX)}",
+    ("One write of a collection", f"{limits.ELEMENTS_MAX:,} elements and {_size(limits.ELEMENTS_BYTES_MAX)}",
      "Also limits reading a collection as one value."),
     ("One read of a collection", _size(limits.COLLECTION_READ_BYTES_MAX), "Scan it, or read a range."),
-    ("Field name or member", _size(limits.CELL_NAME_BYTES_MAX), ""),
+    ("Field name or member", _size(limits.ELEMENT_NAME_BYTES_MAX), ""),
     ("TTL", _time(buckets.TTL_S_MAX * 1000), ""),
 )  # fmt: skip
 _REQUESTS: Final = (

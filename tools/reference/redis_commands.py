@@ -20,6 +20,7 @@ _GROUPS: Final = {
     "sorted-set": "Sorted sets",
     "list": "Lists",
     "stream": "Streams",
+    "geo": "Geospatial indexes",
     "bitmap": "Bitmaps",
     "hyperloglog": "HyperLogLogs",
     "transactions": "Transactions",

@@ -12,7 +12,7 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 
 # Keys, values and collections.
-COMMAND_ARGUMENTS_MAX: Final = 1024 * KIB // 16
+COMMAND_ARGUMENTS_MAX: Final = 256 * KIB
 KEY_BYTES_MAX: Final = 4 * KIB
 """Room for a long URL, which some caches use as a key."""
 BUCKET_NAME_BYTES_MAX: Final = 64

@@ -253,8 +253,7 @@ def test_what_was_meant_for_another_database_does_not_go_to_this_one() -> None:
 def test_a_client_that_reads_no_replies_is_not_left_to_take_one_for_another() -> None:
     session = Session()
     replies = pipelined(session, ("CLIENT", "REPLY", "OFF"), ("SET", "k", "v"), ("CLIENT", "REPLY", "ON"))
-    assert len(replies) == 1 and "the connection closes" in replies[0]
-    assert session.transport.closed and not session.store.requests
+    assert replies == ["OK"] and len(session.store.requests) == 1
 
 
 @pytest.mark.slow
