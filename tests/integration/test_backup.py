@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import shutil
+import time
+import urllib.request
 from pathlib import Path
 from typing import Any
 
@@ -150,3 +152,24 @@ def test_backups_of_one_folder(make_cluster: MakeCluster, tmp_path: Path) -> Non
     done = other.cli("restore", str(folder), "--merge")
     assert done.returncode == 1 and b"--incomplete" in done.stderr
     assert other.cli("restore", str(folder), "--merge", "--incomplete").returncode == 0
+
+
+def test_the_time_of_the_last_good_backup_survives_a_restart(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster = make_cluster(1, patient=True)
+
+    def reported() -> list[float]:
+        with urllib.request.urlopen(f"http://{cluster.members[0].http_address}/metrics") as reply:
+            lines = reply.read().decode().splitlines()
+        return [float(line.split()[1]) for line in lines if line.startswith("quorate_last_backup_seconds")]
+
+    (tmp_path / "file").touch()
+    assert backup(cluster, tmp_path / "file")[0] == 1 and not reported()
+    began_s = int(time.time())
+    assert backup(cluster, tmp_path / "backups")[0] == 0
+    cluster.node(1).kill()
+    cluster.restart(1)
+    assert began_s <= reported()[0] <= time.time()
+    assert b"last good backup" in cluster.output("status") and b"Check the job" not in cluster.output("status")
+    with Link(cluster.address()) as link:
+        link.command("KV.BACKUP", "DONE", "20200101T000000Z")
+    assert b"Check the job" in cluster.output("status")
