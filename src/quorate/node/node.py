@@ -44,8 +44,8 @@ from quorate.node.consensus.acceptor import Acceptor
 from quorate.node.consensus.settling import Settling
 from quorate.node.consensus.votes import RegisterVotes
 from quorate.node.crdt import open_puts
-from quorate.node.crdt.early_results import Forwarder
 from quorate.node.crdt.messages import ReadAfterPuts
+from quorate.node.crdt.put import Forwarder
 from quorate.node.disk_space import DiskWatch
 from quorate.node.expiry.forward import serve_forwarded
 from quorate.node.expiry.messages import ForwardExpiry

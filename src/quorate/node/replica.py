@@ -142,7 +142,7 @@ class ExtendedReplica(Replica):
         else:
             self._send(member, Conflict(number, status, found[0], found[1]))
 
-    # --- Early results (`node.crdt.early_results`) ---
+    # --- Early results (`node.crdt.put`) ---
 
     def on_early_result(self, member: int, message: EarlyResult, age_ms: float) -> None:
         self._early[member] = message

@@ -62,14 +62,14 @@ class Router(NodeContext):
         bootstrap: Bootstrap,
     ) -> None:
         super().__init__(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
-        self.queues = KeyQueues(self, self._serve_queued)
+        self.queues = KeyQueues(self.parts, self._serve_queued)
         self.lock_table = LockTable(self)
         self.deliveries = Deliveries(ports.number)
         self.leases = Leases(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
         self._plain = PlainPath(self, self.live_buckets, self.lone_writes, self.leases.requeuer)
-        self._merging = MergingPath(self)
+        self._merging = MergingPath(self, self.live_buckets, self.lone_writes, self.leases)
         self._consensus = ConsensusPath(self)
         self.coordinator = self._plain
 

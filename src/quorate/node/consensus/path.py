@@ -7,7 +7,7 @@ the replicas hold the same decided value.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -37,6 +37,10 @@ if TYPE_CHECKING:
 
 class ConsensusPath(OrderedPath):
     """Coordinates the requests of registers."""
+
+    def __init__(self, router: Router) -> None:
+        super().__init__(router, router.live_buckets, router.lone_writes, router.leases)
+        self.router: Final = router
 
     def get(self, get: Get) -> None:
         get.r = max(get.r, get.bucket.r)  # Fewer than a majority may have missed the last write.
@@ -152,7 +156,7 @@ class RegisterForward(OrderedForward):
     """Forwards a write to the proposer. A numbered write is repeated freely, because registers apply it only once."""
 
     def __init__(self, node: Router, put: Put) -> None:
-        super().__init__(node, put)
+        super().__init__(node, node.leases, put)
         request = request_of(put)
         # A commit is not repeated here: an intent or a lock could refuse it before its completion record is read.
         self._is_numbered = request.delivery is not None and is_ordinary(request.step)

@@ -17,6 +17,7 @@ from quorate.base.limits import (
     CONTENT_TYPE_BYTES_MAX,
     RECORD_BYTES_MAX,
 )
+from quorate.base.ranges import Amount, Count, Hash
 from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.node.crdt import rescoring
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
@@ -99,6 +100,25 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
         if self.action == EXCHANGE:
             return self.value is None
         return self.action == CLEAR or (self.action == REMOVE and not self.conditions)
+
+
+class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """One version of a member or string, or a range of increments in one counter shard (`node.crdt.sums`)."""
+
+    name: ElementName
+    source: Hash
+    """The actor that wrote the version. For a string that was put, its `name_of_put`."""
+    begin: Count
+    end: Count
+    """The range covers the source's events after `begin`, up to and including `end`."""
+    before: Amount = 0
+    after: Amount = 0
+    """The shard's totals at `begin` and at `end`. A numeric string goes from 0 to its number."""
+    shard: tuple[Count, Count] | None = None
+    """For increments, the counter that began their shard and the HLC time of the last one."""
+    is_handed_out: bool = True
+    """False if the version is removed but not returned: it was hidden, or an earlier request of the same write got
+    it."""
 
 
 DELETE: Final = (Change(CLEAR, b""),)

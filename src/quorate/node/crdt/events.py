@@ -254,7 +254,7 @@ class ElementEvent:
         blind = bool(string.kind & BLIND)
         kind = kept.kind(self.expiry_ms, self.own, blind and self.merges)
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
-        siblings = [replace(new, deleted=kept.stamped_origin()) if kept.origin else new]
+        siblings = [new.with_origin(kept.origin, kept.stamp or ()) if kept.origin else new]
         if not blind:
             siblings += self.spared
         return sorted(siblings, key=lambda one: one.dot)

@@ -7,17 +7,15 @@ together.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
+from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.requests import GetRequest
 from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts, is_long
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.requests import PutRequest
-
-if TYPE_CHECKING:
-    from quorate.node.context import NodeContext
 
 _PATCHES_MAX: Final = 32
 """The most patches in one operation. Each copies the whole string while it holds the event loop."""
@@ -32,7 +30,7 @@ class WaitingRequest:
     __slots__ = (
         "_answered",
         "_id",
-        "_node",
+        "_parts",
         "begun",
         "ends_ms",
         "has_first_region_lease",
@@ -44,11 +42,11 @@ class WaitingRequest:
 
     reply_kinds: ClassVar[tuple[type, ...]] = ()
 
-    def __init__(self, node: NodeContext, request: Any, w: int, timeout_ms: int, reply: Callable[[Any], None]) -> None:
-        self._node = node
+    def __init__(self, parts: Parts, request: Any, w: int, timeout_ms: int, reply: Callable[[Any], None]) -> None:
+        self._parts = parts
         self.request = request
         self.w = w
-        self.ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
+        self.ends_ms = parts.ports.clock.monotonic_ms() + timeout_ms
         self.reply = reply
         self.outcome: Any = ()
         self.begun = False
@@ -62,24 +60,24 @@ class WaitingRequest:
         return self._answered
 
     def wait(self, timeout_ms: int) -> None:
-        self._id = self._node.peers.requests.open(self, timeout_ms)
+        self._id = self._parts.peers.requests.open(self, timeout_ms)
 
     def hold(self) -> None:
         """Keep the request, which has written nothing, waiting outside the queue: for `KeyQueues.resume`, or for a
         lease in the first region."""
         self.begun = False
         if not self._id:
-            self.wait(max(1, int(self.ends_ms - self._node.ports.clock.monotonic_ms())))
+            self.wait(max(1, int(self.ends_ms - self._parts.ports.clock.monotonic_ms())))
 
     def answer(self, result: Any) -> None:
         """Send the reply, unless the request has already timed out."""
         if not self._answered:
             self._answered = True
-            self._node.peers.requests.close(self._id)
+            self._parts.peers.requests.close(self._id)
             self.reply(result)
 
     def on_time(self) -> None:
-        load = self._node.load
+        load = self._parts.load
         if isinstance(self.request, GetRequest):
             self.answer(load.get_failed(Failure("unavailable", _TOO_LATE)))
         else:
@@ -101,11 +99,11 @@ class KeyQueues:
 
     def __init__(
         self,
-        node: NodeContext,
+        parts: Parts,
         begin: Callable[[bytes, list[WaitingRequest], Callable[[bytes], None]], None],
     ) -> None:
         """`begin(key, requests, done)` serves the requests, and calls `done(key)` once all are answered."""
-        self._node = node
+        self._parts = parts
         self._begin = begin
         self.waiting: dict[bytes, list[WaitingRequest]] = {}
         """For each storage key with a running operation, the requests that wait for it to end."""
@@ -120,7 +118,7 @@ class KeyQueues:
         has_first_region_lease: bool = False,
     ) -> None:
         """Serve the request now, or queue it if an operation is running for its key."""
-        one = WaitingRequest(self._node, request, w, timeout_ms, reply)
+        one = WaitingRequest(self._parts, request, w, timeout_ms, reply)
         one.has_first_region_lease = has_first_region_lease
         waiting = self.waiting.get(key)
         if waiting is None:
@@ -130,7 +128,7 @@ class KeyQueues:
             waiting.append(one)
             one.wait(timeout_ms)
         else:
-            reply(self._node.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
+            reply(self._parts.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
 
     def resume(self, key: bytes, requests: list[WaitingRequest]) -> None:
         """Put requests that were held at the front of the queue."""
@@ -156,7 +154,7 @@ class KeyQueues:
         """Fail the requests whose deadlines have passed. After a pause of this process, their timers may not have fired
         yet."""
         if waiting:
-            now_ms = self._node.ports.clock.monotonic_ms()
+            now_ms = self._parts.ports.clock.monotonic_ms()
             for one in [one for one in waiting if one.ends_ms < now_ms and not one.answered]:
                 one.on_time()
 

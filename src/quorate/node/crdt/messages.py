@@ -59,7 +59,7 @@ class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
 
 class EarlyResult(PeerMessage, frozen=True, tag=74):
     """The result of a forwarded write, valid if the receiver stores the record that follows
-    (`node.crdt.early_results`)."""
+    (`node.crdt.put`)."""
 
     id: Count
     write_id: Count

@@ -23,71 +23,46 @@ The steps are callbacks rather than a coroutine, because most writes need none a
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
+from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
-from quorate.base.limits import OPEN_PUT_WAITS_MAX
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, Conflict
-from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.actor import ACTOR_MAX, member_of, remembers
-from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
+from quorate.dynamo.versions.record import Record, record_of_peer
 from quorate.dynamo.versions.records import Previous
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.buckets.live_buckets import RETIRED
-from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_expiry
-from quorate.node.crdt.early_results import Forwarder
-from quorate.node.crdt.edits import edits_between
-from quorate.node.crdt.elements import EXPIRY
+from quorate.node.crdt.changes import ADD, ASSIGN, is_long, keeps_expiry
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.crdt.messages import Edit
-from quorate.node.crdt.missed_writes import FirstEvent, Reply, last_writer, need_no_read, put_writers, replies_of
+from quorate.node.crdt.missed_writes import need_no_read, put_writers
 from quorate.node.crdt.open_puts import records_after
-from quorate.node.crdt.put import ElementPut
+from quorate.node.crdt.pending_write import MISSED, PendingWrite
+from quorate.node.crdt.put import ElementPut, put_of
 from quorate.node.crdt.rules import rules_of
-from quorate.node.expiry.key_epochs import holds_values
-from quorate.node.leases.conditional_writes import is_conditional
-from quorate.node.leases.handover import Handover
 from quorate.node.leases.lease_rules import (
     Refusal,
-    barred_resets,
     edits_without_majority,
     end_lease,
     refusal_without_lease,
     takes_without_majority,
 )
-from quorate.node.leases.lease_table import WRITE, is_of_move, needs_lease
-from quorate.node.leases.quorum_lease import QuorumLease, are_majorities, no_majority_to_take
-from quorate.node.leases.taken_versions import shows_increments
-from quorate.node.pages.incremental_write import IncrementalWrite
-from quorate.node.pages.layout import is_paged
-from quorate.node.pages.long_writes import adapts
-from quorate.node.pages.messages import PagesPush
-from quorate.node.pages.partial_records import PartialRecord, RecordWrite
-from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, precompute, select
+from quorate.node.leases.lease_table import is_of_move, needs_lease
+from quorate.node.leases.quorum_lease import are_majorities, no_majority_to_take
+from quorate.node.pages.replica.incremental_writes import precompute, select
 from quorate.node.pages.selections import LongSelection
-from quorate.node.plain.put import WITHOUT_CONFLICTS, element_coordinator, witnesses_for
+from quorate.node.plain.put import WITHOUT_CONFLICTS, element_coordinator
 from quorate.node.store import written_context
-from quorate.node.tombstones.witnesses import Witnesses
-from quorate.node.versions.algebra import resolve_last_write_wins
-from quorate.node.versions.losers import without_losers
-from quorate.node.versions.write_rules import Rules
 from quorate.storage.commit_queue import no_waiter
 
-if TYPE_CHECKING:
-    from quorate.node.router import Router
-
 _BROKEN: Final = "an internal error has ended the write; the log has more"
-_MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
 _NOT_KEPT: Final = "this node cannot store what the others hold"
 _NOT_SPREAD: Final = "too few replicas have stored the earlier writes of this key in time, and nothing was written"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
@@ -101,73 +76,10 @@ _PAGES: Final = 4
 _PREPARE: Final = 5
 
 
-class ElementOperation:
+class ElementOperation(PendingWrite):
     """One write of a key's elements, on behalf of one or more requests."""
 
-    __slots__ = (
-        "_barred_resets",
-        "_changes",
-        "_done",
-        "_ends_ms",
-        "_first",
-        "_get",
-        "_handover",
-        "_held",
-        "_incremental_writes",
-        "_is_current",
-        "_key",
-        "_lacks_majority",
-        "_lease",
-        "_node",
-        "_pages",
-        "_push",
-        "_put_waits",
-        "_read_failure",
-        "_read_records",
-        "_reads_all",
-        "_replicated_digest",
-        "_requests",
-        "_step",
-        "_usual_coordinator",
-    )
-
-    def __init__(self, node: Router, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
-        self._node = node
-        self._key = key
-        self._requests = requests
-        self._changes: list[tuple[Change, ...]] = [one.request.changes for one in requests]
-        self._done = done
-        self._pages = node.storage.pages.of(key)
-        self._pages.selections = {}
-        self._push: PagesPush | None = None
-        self._ends_ms = requests[0].ends_ms
-        for one in requests:
-            self._ends_ms = max(self._ends_ms, one.ends_ms)
-        self._step = 0
-        """The step that the operation waits for, or 0."""
-        self._get: GetOperation | None = None
-        self._first: FirstEvent | None = None
-        """The event that has been sent, if a second round can correct it."""
-        self._held: list[Record] = []
-        """What other nodes held before that event. It is empty until the second round begins."""
-        self._is_current = False
-        """True once this node has every write that was acknowledged before the operation began."""
-        self._read_failure: Failure | None = None
-        self._read_records: list[Record] = []
-        """The records that a fallback has read from others. A replica merges them into its store instead."""
-        self._reads_all = False
-        """True while a conditional write must read all usable replicas. That ends when one fails to answer."""
-        self._usual_coordinator = 0
-        """The replica that normally coordinates this key, or 0 if that is this node."""
-        self._incremental_writes = self._put_waits = 0
-        self._lease: QuorumLease | None = None
-        self._handover: Handover | None = None
-        self._replicated_digest = -1
-        """The digest of a record that W nodes are known to hold."""
-        self._lacks_majority = False
-        """True if the write continues without a lease, or without having read a majority."""
-        self._barred_resets: list[WaitingRequest] | None = None
-        """The requests that would return increments, and may not do so in this write."""
+    __slots__ = ()
 
     def advance(self, result: Any = None) -> None:
         """Begin the operation, or continue it with the `result` of its step. This is the callback of every step.
@@ -205,7 +117,7 @@ class ElementOperation:
         if bucket.serialised:  # The bucket has just been converted.
             self._fail(Failure("unavailable", WITHOUT_CONFLICTS))
             return False
-        if node.view.has_bucket_epochs and node.live_buckets.ends(key, self._requests):
+        if node.view.has_bucket_epochs and self._path.live_buckets.ends(key, self._requests):
             self._fail(Failure("unavailable", RETIRED))
             return False
         placement = bucket.placements[partition]
@@ -230,9 +142,12 @@ class ElementOperation:
         rules = rules_of(node, bucket, placement)
         try:
             found = self._merged(node.coordinator.local_record(key, placement, plan), self._read_records)
-            if self._awaits_puts(found[0]) or (
-                is_long(self._changes[0]) and self._awaits_incremental_write(found, rules)
-            ):
+            if key in node.storage.arrivals.raced and (writers := self._open_put_writers(found[0])):
+                self._wait_for_puts(writers)
+                return False
+            if is_long(self._changes[0]) and (incremental := self._incremental_write(found, rules)):
+                self._step = _PAGES
+                precompute(node, self._pages, incremental, rules, self._requests[0], self.advance)
                 return False
             record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
         except Overloaded as error:
@@ -254,7 +169,7 @@ class ElementOperation:
     def _confirm(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous, strict: bool) -> None:
         """There is nothing new to store. Reply once `found` is known to be current, and W nodes hold it."""
         record, marker, digest = found
-        if failure := Failure("unknown", _MISSED) if self._held else self._read_failure:
+        if failure := Failure("unknown", MISSED) if self._held else self._read_failure:
             self._fail(failure)
         elif not self._is_current:
             self._read(bucket, placement)
@@ -262,21 +177,6 @@ class ElementOperation:
             self._answer(PutResult(written_context(record, key_hash(self._key)), 0))
         else:
             self._send(bucket, placement, plan, digest, record, marker, strict)
-
-    def _awaits_puts(self, record: Record | None) -> bool:
-        """Wait for open puts, and return True, if `record` may show a put between its two rounds."""
-        node, key = self._node, self._key
-        raced = node.storage.arrivals.raced
-        if key not in raced or record is None:
-            return False
-        if self._held or self._lease is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
-            return False
-        if any(map(is_of_move, self._changes)) or not any(one[0].action in (ADD, ASSIGN) for one in self._changes):
-            return False
-        del raced[key]
-        self._put_waits += 1
-        self._wait_for_puts([member_of(actor) for actor in record.clock])
-        return True
 
     def _wait_for_puts(self, writers: list[int]) -> None:
         self._step = _OPEN_PUTS
@@ -314,8 +214,7 @@ class ElementOperation:
         if lease is None:
             if not any(map(needs_lease, self._changes)):
                 return False
-            lease = self._lease = QuorumLease(self._node.leases.grantor, self._key, WRITE)
-            self._reads_all = any(map(is_conditional, self._changes))
+            lease = self._new_lease()
         elif self._held or not lease.is_stale():
             return False
         self._is_current, self._read_failure, self._replicated_digest = False, None, NO_PREVIOUS
@@ -354,7 +253,7 @@ class ElementOperation:
             self._done(self._key)
         for one in resets:
             if not one.answered:
-                node.leases.first_region.add(self._key, one)
+                self._leases.first_region.add(self._key, one)
 
     def _majority(self, placement: Placement) -> int:
         """How many replicas the read and the write need to overlap with those of other lease holders, or 0 without a
@@ -369,45 +268,6 @@ class ElementOperation:
             return 0
         return sum(map(self._node.peers.usable, self._node.view.placement_of(self._key).replicas))
 
-    def _early_time(self) -> int:
-        return self._lease.early_time() if self._lease is not None and any(map(is_conditional, self._changes)) else 0
-
-    def _is_too_late(self, time: int) -> bool:
-        """True if the lease does not allow a write with this HLC time. The requests must have their outcomes."""
-        if self._lease is None:
-            return False
-        is_met = any(type(one.outcome) is tuple and is_conditional(one.request.changes) for one in self._requests)
-        if self._lease.allows(time, is_met):
-            return False
-        self._is_current = False
-        if is_met:
-            self._pages.incremental = None  # It would not check the condition again.
-        return True
-
-    def _has_lease(self) -> bool:
-        return self._lease is not None and self._lease.is_held
-
-    def _awaits_incremental_write(self, found: Previous, rules: Rules) -> bool:
-        """Begin computing a long write incrementally, and return True, unless an earlier result still applies. Raises
-        `Overloaded`."""
-        if self._held or self._incremental_writes == PRECOMPUTATIONS_MAX:
-            return False
-        node, pages, last = self._node, self._pages, self._pages.incremental
-        record, marker, _ = found
-        new_versions, fanout = node.storage.new_versions, node.ports.options.page_fanout
-        actor = new_versions.actor_of(record, marker, 0 if last is None else last.minted)[0]
-        is_own = last is not None and last.event[0] == actor
-        if last is not None and is_own and (last.builds_on(record) or adapts(pages, last, record, rules, fanout)):
-            return False
-        self._incremental_writes += 1
-        now_ms = node.ports.clock.wall_ms()
-        event = (actor, new_versions.time_of_event(record, now_ms, self._early_time()), now_ms)
-        incremental = IncrementalWrite(record, self._changes[0], event, False)
-        incremental.minted = 0 if actor == marker else actor
-        self._step = _PAGES
-        precompute(node, pages, incremental, rules, self._requests[0], self.advance)
-        return True
-
     def _on_error(self, error: StorageError | CallerError) -> bool:
         """Handle an error of computing the record. Returns as `_attempt` does."""
         if isinstance(error, LongSelection):
@@ -421,15 +281,6 @@ class ElementOperation:
         self._fail(Failure("unavailable", f"this node's disk failed: {error}"))
         return False
 
-    def _blamed(self) -> list[WaitingRequest]:
-        """The requests to fail if the event as a whole is refused, as for too many observed resets.
-
-        Increments need no such resets, and resets of the whole key need the most. So the others can try without them.
-        """
-        resets = [one for one in self._requests if one.request.changes[0].action not in (ADD, RAISE)]
-        resets = [one for one in resets if one.request.changes[0].name in (b"", EXPIRY)] or resets
-        return resets if resets and not self._held else self._requests
-
     def _refuse(self, refusal: Refusal | None) -> None:
         """Fail some requests. If none is left, the operation ends."""
         if refusal is None:
@@ -442,21 +293,6 @@ class ElementOperation:
         for one in refused:
             one.answer(failure)
 
-    def _drop(self, requests: list[WaitingRequest]) -> None:
-        self._requests = [one for one in self._requests if one not in requests]
-        self._changes = [one.request.changes for one in self._requests]
-
-    def _merged(self, found: Previous, others: list[Record]) -> Previous:
-        """`found`, which this node holds, merged with the records of `others`."""
-        record, marker, digest = found
-        for other in others:
-            if record is None or not remembers(marker, record.clock, other.clock):
-                marker = 0
-            record = other if record is None else self._node.storage.pages.synced(self._key, record, other)
-            if self._node.view.bucket_of(self._key).last_write_wins:
-                record = resolve_last_write_wins(record, True)
-        return record, marker, digest
-
     def _send(
         self,
         bucket: BucketView,
@@ -468,33 +304,16 @@ class ElementOperation:
         strict: bool,
     ) -> None:
         """Have W nodes store `record`. `replaced` is the digest of this node's current record."""
-        node, key = self._node, self._key
-        body = encode_record(record)
-        node.storage.decoded.remember(key, body, record)
-        if placement.coordinates:
-            node.storage.note_deduplication_entries(key, record)
-        needed = self._majority(placement)
-        operation = ElementPut(
-            node,
-            NewRecord(bucket, placement, key, body, NO_PREVIOUS if self._held else replaced),
-            plan,
-            max(self._w(), needed) if placement.sides else self._w(),
-            self._left_ms(),
-            PutResult(written_context(record, key_hash(key)), len(without_losers(record.siblings))),
-            self._on_put,
-        )
-        operation.edits, operation.push = () if is_paged(record) else self._edits(replaced, body), self._push
-        operation.element_coordinator = self._usual_coordinator
-        self._ask_for_missed_writes(operation)
-        if not (strict or self._held):
-            for one in self._requests:
-                found = witnesses_for(node, one.request, bucket, placement, key, one.w)
-                if found is not None and (operation.witnesses is None or found.needed > operation.witnesses.needed):
-                    operation.witnesses = found
-        if needed > 1 and (operation.witnesses is None or operation.witnesses.needed < needed):
-            operation.witnesses = Witnesses(node, placement, key, needed)
-        self._offer_early_result(operation)
-        operation.start(marker, replaced)
+        needed, requests = self._majority(placement), self._requests
+        w = max(self._w(), needed) if placement.sides else self._w()
+        previous = NO_PREVIOUS if self._held else replaced
+        put = put_of(self._node, bucket, placement, plan, self._key, record, previous, w, self._left_ms(), self._on_put)
+        put.push, put.element_coordinator = self._push, self._usual_coordinator
+        self._ask_for_missed_writes(put)
+        put.require_witnesses([] if strict or self._held else requests, needed)
+        if len(requests) == 1 and self._handover is None and not self._held:
+            put.offer_early_result(requests[0])
+        put.start(marker, replaced)
 
     def _ask_for_missed_writes(self, operation: ElementPut) -> None:
         """Have the replicas report writes that this one has missed. After a read only puts matter, because a put that
@@ -521,144 +340,11 @@ class ElementOperation:
             return []
         return [one for one in put_writers(held, self._first.sent.clock) if self._node.view.is_near(one)]
 
-    def _offer_early_result(self, operation: ElementPut) -> None:
-        one = self._requests[0]
-        reply: object = one.reply
-        if isinstance(reply, Forwarder) and len(self._requests) == 1 and self._handover is None and not self._held:
-            result = operation.result
-            if type(one.outcome) is not Failure:
-                operation.answers_early(reply, PutResult(result.context, result.siblings, one.outcome))
-
     def _w(self) -> int:
         w = 0
         for one in self._requests:
             w = max(w, one.w)
         return w
-
-    def _edits(self, previous_digest: int, body: bytes) -> tuple[Edit, ...]:
-        """The edits from this node's current record to `body`, or none if the replicas should get the whole record."""
-        if self._held or previous_digest == NO_PREVIOUS:
-            return ()
-        if len(body) <= self._node.ports.options.whole_record_bytes_max:
-            return ()
-        stored = self._node.storage.records.read(self._key)
-        return () if stored is None or stored[0] != previous_digest else edits_between(stored[2], body)
-
-    def _changed(self, found: Previous, rules: Rules, completes: bool) -> tuple[Record | None, int]:
-        """Apply the requests to `found`. Returns the new record and its marker. Raises `Overloaded`.
-
-        The record is None if nothing has changed, or if a read, lease or prepare must come first.
-        """
-        if self._handover is not None:
-            self._handover.reset()
-        elif self._lease is not None or any(map(is_of_move, self._changes)):
-            self._handover = Handover(self._node.leases, self._key, self._lease)
-        if self._removes_nothing(found[0]):
-            return None, 0
-        if not self._is_current and self._read_failure is None and self._needs_read(found[0]):
-            return None, 0
-        storage = self._node.storage
-        stored = None if found[2] == NO_PREVIOUS else storage.records.read(self._key)
-        whole, marker = self._begin_write(found, rules, -1 if stored is None else len(stored[2]))
-        write = whole.elements
-        if self._handover is not None:
-            self._handover.begin(write, found[0], self._pages.incremental, self._requests)
-        has_increments = self._lease is not None and shows_increments(write.event)
-        replies = replies_of(write, self._changes)
-        any_refused = self._set_outcomes(replies)
-        if self._is_too_late(write.event.time):
-            return None, marker
-        if has_increments:
-            placement = self._node.view.placement_of(self._key)
-            self._barred_resets = barred_resets(placement, self._requests, self._lacks_majority)
-        if self._barred_resets:
-            return None, marker
-        if not write.changed or (any_refused and not self._is_current and self._read_failure is None):
-            return None, marker
-        if self._handover is not None and not self._handover.allows(self._requests):
-            return None, marker
-        record = self._with_stored_pages(whole.result())
-        if completes and not any_refused:
-            self._first = FirstEvent(write, found[0] or Record({}, []), record, replies)
-        return record, marker
-
-    def _needs_read(self, record: Record | None) -> bool:
-        """True if changes that could skip the read need it anyway, because the key may hold another type than `record`.
-
-        In a healthy cluster, a write that replaces elements reaches their coordinator before it is acknowledged. That
-        does not hold for a key without elements, or after a failure.
-        """
-        node, peers = self._node, self._node.peers
-        if record is not None and len(record.siblings) > 1 and node.late_attempts.must_ask(self._key, record):
-            return True
-        if self._changes[0] == DELETE:
-            return is_paged(record)  # A second round would have to read every page.
-        if not peers.steady_since:
-            peers.steady_since = node.storage.new_versions.time_after(0)
-        writer = last_writer(record, peers.steady_since)
-        if not writer or self._usual_coordinator:
-            return True
-        return writer != peers.own_number and node.view.is_near(writer)
-
-    def _begin_write(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
-        node = self._node
-        paging = (self._pages, node.ports.options.page_fanout)
-        return node.storage.new_versions.change_elements(
-            found, self._changes, rules, paging, size_bytes, self._early_time()
-        )
-
-    def _with_stored_pages(self, record: Record) -> Record:
-        has_pages = is_paged(record) or bool(self._pages.shown)
-        self._push = self._node.storage.pages.commit(self._pages, record) if has_pages else None
-        return record
-
-    def _completed(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
-        """Correct the first event in a second round. Returns the new record, or None if the replies are unknown, and
-        its marker."""
-        first = self._first
-        if first is None:
-            return None, 0
-        view = self._node.view
-        first.rivals = [member for member in view.other_numbers if not view.is_near(member)]
-        known = self._merged(found, [first.sent, *self._held])
-        records, part = [known[0] or first.sent, first.built_on, first.sent, *self._held], None
-        shown = records
-        if any(map(is_paged, records)):
-            changes = [change for changes in self._changes for change in changes]
-            part = PartialRecord(self._pages, records, changes, ACTOR_MAX, self._node.ports.clock.wall_ms(), rules)
-            shown = part.records
-        write, marker = self._begin_write((shown[0], known[1], known[2]), rules)
-        first.built_on, first.sent = shown[1], shown[2]
-        self._set_outcomes(first.complete(write.elements, self._changes, shown[3:], rules))
-        first.built_on, first.sent = records[1], records[2]  # A later attempt may need them.
-        if not write.elements.changed:  # The replies depend on what the others held, so W nodes must store that too.
-            return known[0], known[1]
-        record = write.result() if part is None else part.whole(write.elements, shown[0])
-        return self._with_stored_pages(record), marker
-
-    def _set_outcomes(self, replies: list[Reply]) -> bool:
-        """Give each request its outcome. Returns True if any was refused."""
-        any_refused = False
-        assert len(replies) == len(self._requests)
-        for place, reply in enumerate(replies):
-            one = self._requests[place]
-            if isinstance(reply, CallerError):
-                one.outcome = Failure("wrong type" if isinstance(reply, WrongType) else "caller", str(reply))
-                any_refused = True
-            else:
-                one.outcome = Failure("unknown", _MISSED) if reply is None else reply
-        return any_refused
-
-    def _removes_nothing(self, record: Record | None) -> bool:
-        """True if the requests only remove data from an empty key. That is common, so they get their outcomes without
-        an event."""
-        if record is not None and holds_values(record):
-            return False
-        for one in self._requests:
-            if not all(change.removes for change in one.request.changes):
-                return False
-            one.outcome = tuple([None if change.action == EXCHANGE else 0 for change in one.request.changes])
-        return True
 
     def _on_put(self, result: PutResult | Failure) -> None:
         is_before_prepares = self._handover is not None and self._handover.prepares.are_due
@@ -694,8 +380,8 @@ class ElementOperation:
         get.start(self.advance)
 
     def _after_read(self, result: GetResult | Failure) -> None:
-        get, self._get = self._get, None
-        assert get is not None
+        get: GetOperation = self._get
+        self._get = None
         is_same_ring = self._node.view.version == get.version
         if isinstance(result, Failure):
             if result.kind != "unavailable" or self._left_ms() <= 1:

@@ -7,39 +7,40 @@ every write would need a second round.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.requests import GetRequest
+from quorate.node.buckets.live_buckets import LiveBuckets
+from quorate.node.buckets.lone_writes import LoneWrites
+from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.crdt.operation import ElementOperation
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.leases.move_locks import first_region_ms, needs_one_coordinator
+from quorate.node.leases.service import Leases
 from quorate.node.path import WITH_CONFLICTS, Path, is_for_register, request_of
 from quorate.node.plain.put import lacks_replica, witnesses_for
 from quorate.node.requests import PutRequest
 from quorate.node.retries.forward import RetryingForward
 
-if TYPE_CHECKING:
-    from quorate.node.router import Router
-
 
 class OrderedForward(RetryingForward):
     """Forwards a write to the replica that orders the writes of its key."""
 
-    def __init__(self, node: Router, put: Put) -> None:
+    def __init__(self, node: NodeContext, leases: Leases, put: Put) -> None:
         request, others = request_of(put), put.placement.others
         is_fixed = bool(request.changes) and needs_one_coordinator(request)
         super().__init__(node, put, list(others) if is_fixed else node.peers.in_order(others))
-        self._origin_nodes = node.leases.origin_nodes
+        self._origin_nodes = leases.origin_nodes
         if put.placement.first_sides:
             self.patience_ms += first_region_ms(node, request, put.placement)
 
     def _on_late_target(self) -> None:
         """A pop or GETDEL does not wait for a target that has stopped, if this node can find its outcome."""
-        if self._origin_nodes.can_settle(self.request) and self._has_target_stopped():
+        if self._origin_nodes.can_resolve(self.request) and self._has_target_stopped():
             now_ms = self.node.ports.clock.monotonic_ms()
             # Marking the target as suspect sends the steps that find the outcome to another replica.
             self.node.peers.detector.suspect(self.target, now_ms, "it has stopped responding during a pop or GETDEL")
@@ -55,17 +56,17 @@ class OrderedForward(RetryingForward):
 class OrderedPath(Path):
     """The part that the merging and consensus paths share: one replica queues the writes of each key."""
 
-    def __init__(self, node: Router) -> None:
-        super().__init__(node, node.live_buckets, node.lone_writes, node.leases.requeuer)
-        self.router: Final = node
+    def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, leases: Leases) -> None:
+        super().__init__(node, live_buckets, lone_writes, leases.requeuer)
+        self.leases: Final = leases
 
     def _on_changes_from_client(self, put: Put) -> None:
-        node, request, reply = self.router, request_of(put), put.reply
+        node, request, reply = self.node, request_of(put), put.reply
         if not request.timeout_ms:
             put.timeout_ms += first_region_ms(node, request, put.placement)
         if takes_data(request.changes):
-            request, reply = node.leases.origin_nodes.open(request, reply, put.timeout_ms)
-        put.request, put.reply = request, node.leases.locks.following_up(request, put.timeout_ms, reply)
+            request, reply = self.leases.origin_nodes.open(request, reply, put.timeout_ms)
+        put.request, put.reply = request, self.leases.locks.following_up(request, put.timeout_ms, reply)
 
     def _is_good_coordinator(self, put: Put) -> bool:
         if not super()._is_good_coordinator(put):
@@ -78,11 +79,11 @@ class OrderedPath(Path):
         return self.peers.in_order(replicas)[:1] == [own]
 
     def _new_forward(self, put: Put) -> ForwardOperation:
-        return OrderedForward(self.router, put)
+        return OrderedForward(self.node, self.leases, put)
 
     def _passes_move_locks(self, put: Put, request: PutRequest) -> bool:
         """False if the write takes or releases a move's lock, or conflicts with one. It has then been handled."""
-        locks = self.router.leases.locks
+        locks = self.leases.locks
         if locks.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
             return False
         if request.lock_token:
@@ -94,14 +95,14 @@ class MergingPath(OrderedPath):
     """Coordinates writes of elements."""
 
     def coordinate_put(self, put: Put) -> None:
-        node, request, placement = self.router, request_of(put), put.placement
+        node, request, placement = self.node, request_of(put), put.placement
         if not self._passes_move_locks(put, request):
             return
         witnesses = witnesses_for(node, request, put.bucket, placement, put.key, put.w)
         if witnesses is not None and not (placement.coordinates and witnesses.may_suffice(node)):
             put.reply(lacks_replica(node, placement))
         elif placement.first_sides and takes_data(request.changes):
-            node.leases.first_region.do(put.key, request, put.w, put.timeout_ms, put.reply)
+            self.leases.first_region.do(put.key, request, put.w, put.timeout_ms, put.reply)
         else:
             node.queues.do(put.key, request, put.w, put.timeout_ms, put.reply)
 
@@ -113,7 +114,7 @@ class MergingPath(OrderedPath):
                 failed = self.load.get_failed if isinstance(one.request, GetRequest) else self.load.put_failed
                 one.answer(failed(Failure("unavailable", WITH_CONFLICTS)))
         if writes:
-            ElementOperation(self.router, key, writes, done).advance()
+            ElementOperation(self, self.leases, key, writes, done).advance()
         else:
             done(key)
 

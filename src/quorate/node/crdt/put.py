@@ -1,19 +1,37 @@
-"""Replicates the record of a counter or collection after a write of its elements."""
+"""Replicates the record of a counter or collection after a write of its elements.
+
+A forwarded write can save its last message with an *early result*. The forwarding node is usually a replica, so its
+copy and the coordinator's satisfy w=2. The coordinator sends it the result ahead of the record. If that record directly
+follows its own, it stores the record, replies to its client, and acknowledges with `Status.ANSWERED`. Otherwise it
+acknowledges as usual, and waits for the result.
+
+The client may thus have its reply before the coordinator knows. A second round could replace that client's next write,
+so the coordinator must not begin one until the forwarding node has acknowledged without `ANSWERED`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
-from quorate.dynamo.quorum.messages import Conflict
+from quorate.base.failure import Failure
+from quorate.base.keyspace import key_hash
+from quorate.dynamo.quorum.messages import Conflict, ForwardReply
 from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.requests import PutReply, PutResult
-from quorate.net.messages import PeerMessage, PeerReply, Status
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.record import Record, encode_record
+from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, Status
 from quorate.node.context import NodeContext
-from quorate.node.crdt.early_results import Forwarder
-from quorate.node.crdt.messages import Edit, PartialWrite
-from quorate.node.plain.put import ExtendedPut
+from quorate.node.crdt.edits import edits_between
+from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.crdt.messages import EarlyResult, Edit, PartialWrite
+from quorate.node.pages.layout import is_paged
+from quorate.node.plain.put import ExtendedPut, witnesses_for
+from quorate.node.store import written_context
+from quorate.node.tombstones.witnesses import Witnesses
+from quorate.node.versions.losers import without_losers
 from quorate.storage.envelope import digest_of
 
 _OK: Final = int(Status.OK)
@@ -23,8 +41,28 @@ _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _WANTS_WHOLE: Final = int(Status.WANTS_WHOLE)
 
 
+class Forwarder:
+    """The reply callback of a forwarded request. It sends the result to the forwarding node, unless that already has
+    it."""
+
+    __slots__ = ("_number", "_send", "has_result", "member")
+
+    def __init__(self, send: Callable[[int, PeerMessage], bool], member: int, number: int) -> None:
+        self._send = send
+        self.member = member
+        self._number = number
+        self.has_result = False
+
+    def __call__(self, result: Any) -> None:
+        if not self.has_result:
+            self._send(self.member, ForwardReply(self._number, result))
+
+    def send_early(self, write_id: int, result: PutResult) -> bool:
+        return self._send(self.member, EarlyResult(self._number, write_id, result))
+
+
 class ElementPut(ExtendedPut):
-    """Sends only the changed bytes of a large record, and may send the result along with it (`early_results`)."""
+    """Sends only the changed bytes of a large record, and may send the result along with it."""
 
     def __init__(
         self,
@@ -46,15 +84,28 @@ class ElementPut(ExtendedPut):
         self._may_be_answered = False
         """True while the forwarding node may have replied to its client."""
 
-    def answers_early(self, forwarder: Forwarder, result: PutResult) -> None:
-        """Send `result` with the record, if the copies here and at `forwarder` are all that the put waits for."""
+    def require_witnesses(self, requests: list[WaitingRequest], majority: int) -> None:
+        """Wait for as many replicas, not fallbacks, as the removals among `requests` need, and for `majority`."""
+        node, placement = self.node, self.placement
+        for one in requests:
+            found = witnesses_for(node, one.request, self.bucket, placement, self.key, one.w)
+            if found is not None and (self.witnesses is None or found.needed > self.witnesses.needed):
+                self.witnesses = found
+        if majority > 1 and (self.witnesses is None or self.witnesses.needed < majority):
+            self.witnesses = Witnesses(node, placement, self.key, majority)
+
+    def offer_early_result(self, request: WaitingRequest) -> None:
+        """Send the result with the record, if the put waits only for the copies here and at the forwarding node."""
+        forwarder: object = request.reply
+        if not isinstance(forwarder, Forwarder) or type(request.outcome) is Failure:
+            return
         is_plain = (
             self.witnesses is None and self.joint is None and not (self.uncertain_copies or self._regions_awaited)
         )
         is_stored_first = self.plan.own_replica == self.node.ports.number and not self.bucket.synced
         is_last = self.needed == 2 and forwarder.member in self.plan.direct and not self.element_coordinator
         if is_plain and is_stored_first and is_last:
-            self._early = (forwarder, result)
+            self._early = (forwarder, PutResult(self.result.context, self.result.siblings, request.outcome))
 
     def _send(self) -> None:
         if self.push is not None:
@@ -105,3 +156,33 @@ class ElementPut(ExtendedPut):
         successor.on_contested, successor.is_raced = self.on_contested, self.is_raced
         successor._may_be_answered = self._may_be_answered
         return successor
+
+
+def put_of(
+    node: NodeContext,
+    bucket: BucketView,
+    placement: Placement,
+    plan: PutPlan,
+    key: bytes,
+    record: Record,
+    previous_digest: int,
+    w: int,
+    timeout_ms: int,
+    reply: PutReply,
+) -> ElementPut:
+    """Create the put of `record`. A large record is sent as edits of the local copy, if that has `previous_digest`."""
+    storage, body = node.storage, encode_record(record)
+    storage.decoded.remember(key, body, record)
+    if placement.coordinates:
+        storage.note_deduplication_entries(key, record)
+    result = PutResult(written_context(record, key_hash(key)), len(without_losers(record.siblings)))
+    put = ElementPut(node, NewRecord(bucket, placement, key, body, previous_digest), plan, w, timeout_ms, result, reply)
+    if (
+        previous_digest != NO_PREVIOUS
+        and len(body) > node.ports.options.whole_record_bytes_max
+        and not is_paged(record)
+    ):
+        stored = storage.records.read(key)
+        if stored is not None and stored[0] == previous_digest:
+            put.edits = edits_between(stored[2], body)
+    return put

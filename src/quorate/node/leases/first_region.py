@@ -213,7 +213,7 @@ class FirstRegion:
         self._waiting: dict[bytes, list[WaitingRequest]] = {}
 
     def do(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: Callable[..., None]) -> None:
-        self.add(key, WaitingRequest(self._node, request, w, timeout_ms, reply))
+        self.add(key, WaitingRequest(self._node.parts, request, w, timeout_ms, reply))
 
     def add(self, key: bytes, one: WaitingRequest) -> None:
         """Queue a request that has written nothing yet."""

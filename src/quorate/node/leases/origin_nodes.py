@@ -143,7 +143,7 @@ class OriginNodes:
         self._last += 1
         return OriginNode(self._node.ports.number, self._node.storage.epochs.born, self._last)
 
-    def can_settle(self, request: PutRequest) -> bool:
+    def can_resolve(self, request: PutRequest) -> bool:
         """True if this node can learn the outcome of `request` without its coordinator."""
         return request.origin_node in self._attempts and takes_data(request.changes)
 

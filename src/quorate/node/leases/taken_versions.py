@@ -11,12 +11,12 @@ from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import Context, Record, Sibling
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.crdt import seen
-from quorate.node.crdt.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts
+from quorate.node.crdt.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, VersionRange, adopts
 from quorate.node.crdt.elements import COUNTER, SET, SORTED_SET, amount_in, elements_of
 from quorate.node.crdt.events import ElementEvent
 from quorate.node.crdt.shard_resets import as_resettable, rest_of
 from quorate.node.crdt.sums import observed_resets_for, shard_of, without_reset_increments
-from quorate.node.leases.takes import CompletionRecord, Take, VersionRange
+from quorate.node.leases.takes import CompletionRecord, Take
 from quorate.node.retries.attempts import name_of_put
 from quorate.node.versions.contexts import with_shown
 from quorate.storage.element_types import Element

@@ -27,39 +27,20 @@ from msgspec.structs import replace
 
 from quorate.base.limits import CHANGES_MAX, TAKE_IN_DOUBT_MS_MAX
 from quorate.base.numbers import amount_of, number_of, text_of, total
-from quorate.base.ranges import Amount, Body, Count, Hash
+from quorate.base.ranges import Body, Count
 from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.node.crdt import seen
-from quorate.node.crdt.changes import EXCHANGE, REMOVE_SEEN, Change
+from quorate.node.crdt.changes import EXCHANGE, REMOVE_SEEN, Change, VersionRange
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.requests import OriginNode
-from quorate.storage.element_types import ElementName, ObservedReset
+from quorate.storage.element_types import ObservedReset
 
 COMPLETIONS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
 """For this long after a lease in doubt, later holders store completion records. Replicas keep each record for as
 long."""
 RANGES_MAX: Final = 4 * CHANGES_MAX
-
-
-class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One version of a member or string, or a range of increments in one counter shard (`node.crdt.sums`)."""
-
-    name: ElementName
-    source: Hash
-    """The actor that wrote the version. For a string that was put, its `name_of_put`."""
-    begin: Count
-    end: Count
-    """The range covers the source's events after `begin`, up to and including `end`."""
-    before: Amount = 0
-    after: Amount = 0
-    """The shard's totals at `begin` and at `end`. A numeric string goes from 0 to its number."""
-    shard: tuple[Count, Count] | None = None
-    """For increments, the counter that began their shard and the HLC time of the last one."""
-    is_handed_out: bool = True
-    """False if the version is removed but not returned: it was hidden, or an earlier request of the same write got
-    it."""
 
 
 Ranges = Annotated[tuple[VersionRange, ...], Meta(max_length=RANGES_MAX)]

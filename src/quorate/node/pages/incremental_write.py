@@ -12,7 +12,7 @@ from quorate.node.crdt.changes import Change
 from quorate.node.versions.write_rules import Rules
 
 if TYPE_CHECKING:
-    from quorate.node.leases.takes import VersionRange
+    from quorate.node.crdt.changes import VersionRange
 
 
 class IncrementalWrite:

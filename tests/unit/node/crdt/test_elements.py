@@ -333,5 +333,5 @@ def test_a_record_of_a_peer_has_its_elements_in_order(places: list[tuple[bytes, 
     if valid:
         assert record_of_peer(encode_record(record)) == record
     else:
-        with pytest.raises(PeerError, match="its cells do not fit its clock"):
+        with pytest.raises(PeerError, match="do not fit its clock"):
             record_of_peer(encode_record(record))

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from quorate.base.ports import Space
-from quorate.node.leases.takes import CompletionRecord, VersionRange
+from quorate.node.crdt.changes import VersionRange
+from quorate.node.leases.takes import CompletionRecord
 from quorate.node.requests import OriginNode
 from quorate.storage.documents import opened
 from tests.unit.small_cluster import SmallCluster
