@@ -203,7 +203,7 @@ def a_context_outlives_its_register(patches: Patches) -> None:
     "only this workload checks puts over cells against a model",
     unseen_because="repair must overtake a put whose coordinator has missed a write; a scenario covers it",
 )
-def an_overtaken_put_leaves_older_elements(patches: Patches) -> None:
+def an_overtaken_put_leaves_older_cells(patches: Patches) -> None:
     patches.replace(Arrivals, "known_before", lambda self, key, put: {})
 
 

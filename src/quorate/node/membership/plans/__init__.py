@@ -6,5 +6,5 @@ while `bootstrap` copies the data to the new replicas.
 
 Only one plan runs at a time. If R + W > N, a read sees every earlier acknowledged write throughout a plan.
 
-Pure modules: `advance`, `losses`, `lost`, `plan`, `region_changes`, `risks`, `stages`, `succession`.
+Pure modules: `advance`, `losses`, `plan`, `region_changes`, `removal_advice`, `risks`, `stages`, `succession`.
 """
