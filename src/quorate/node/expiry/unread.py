@@ -55,9 +55,9 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
     if not (found.expired or unread or (is_paged(record) and hidden_before(record, now_ms))):
         return context
     hidden = set(found.expired)
-    marks = totals_in(tuple([element for element in record.elements if element not in hidden]))
+    totals = totals_in(tuple([element for element in record.elements if element not in hidden]))
     context = _showing(context, without_strings(record, unread).siblings)
-    return replace(context, time=max(context.time, since), marks=marks, since=since)
+    return replace(context, time=max(context.time, since), marks=totals, since=since)
 
 
 def _showing(context: Context, read: list[Sibling]) -> Context:

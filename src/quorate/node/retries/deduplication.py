@@ -70,13 +70,15 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     for sibling in before.siblings:
         known.update([entry for entry in sibling.ended if entry != sibling.operation])
     ids = {name_of_operation(one.operation): one.operation for one in before.siblings if one.operation}
-    endings: list[DeduplicationEntry] = []
+    entries: list[DeduplicationEntry] = []
     for sibling in changed:
-        entries = [ids.get(entry, entry) for entry in sibling.ended if entry not in known and not is_time(entry)]
+        operations = [ids.get(entry, entry) for entry in sibling.ended if entry not in known and not is_time(entry)]
         if len(before.siblings) > READ_OPERATIONS_MIN:
-            entries += _without_room(before, new, sibling)
-        endings += [(one, sibling.actor, sibling.counter, sibling.time) for one in entries if one != sibling.operation]
-    return endings
+            operations += _without_room(before, new, sibling)
+        entries += [
+            (one, sibling.actor, sibling.counter, sibling.time) for one in operations if one != sibling.operation
+        ]
+    return entries
 
 
 def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
@@ -115,9 +117,9 @@ def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> 
     return len(set(ended).difference(earlier)) >= room // 2
 
 
-def covered(endings: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
+def covered(entries: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
     """The entries whose writes `clock` covers. Any other entry would hide a value with nothing to take its place."""
-    return [one for one in endings if covers(clock, one[1], one[2])]
+    return [one for one in entries if covers(clock, one[1], one[2])]
 
 
 def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) -> Record:
@@ -128,8 +130,8 @@ def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) 
     """
     ended_at: dict[int, int] = {}
     for attempt in attempts_in_doubt(record):
-        if endings := covered(look_up(attempt.operation), record.clock):
-            ended_at[attempt.operation] = min([one[3] for one in endings])
+        if entries := covered(look_up(attempt.operation), record.clock):
+            ended_at[attempt.operation] = min([one[3] for one in entries])
     if not ended_at:
         return record
     siblings = [_naming(one, ended_at) for one in record.siblings]

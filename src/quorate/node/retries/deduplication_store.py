@@ -64,13 +64,13 @@ class DeduplicationStore:
             self._commits.put_meta(IN_DOUBT + key, b"1")
             self.on_key_in_doubt()
 
-    def add(self, key: bytes, endings: list[DeduplicationEntry]) -> None:
+    def add(self, key: bytes, entries: list[DeduplicationEntry]) -> None:
         """Store entries that another node has sent."""
-        self._queue(key, endings)
+        self._queue(key, entries)
         self._commits.wait(False, no_waiter, None)
 
-    def _queue(self, key: bytes, endings: list[DeduplicationEntry]) -> None:
-        for operation, actor, counter, time in endings:
+    def _queue(self, key: bytes, entries: list[DeduplicationEntry]) -> None:
+        for operation, actor, counter, time in entries:
             self._commits.put_meta(_row(key, operation), sealed(_WRITE.pack(actor, counter, time)))
 
     def of(self, key: bytes, operation: int) -> list[DeduplicationEntry]:

@@ -122,8 +122,8 @@ class LateAttempts:
             return False
         answered = self._members_that_answered(question)
         for member, reply in replies.items():
-            if endings := covered(reply.endings, question.clock):
-                self._storage.endings.add(key, endings)
+            if entries := covered(reply.entries, question.clock):
+                self._storage.endings.add(key, entries)
             if reply.status == Status.OK:
                 answered.add(member)
         if len(self._answered) >= ENDINGS_ANSWERS_MAX:

@@ -19,7 +19,7 @@ from quorate.net.messages import PeerMessage, PeerReply
 
 
 class DeduplicationReply(PeerReply, frozen=True, tag=234):
-    endings: Annotated[list[DeduplicationEntry], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []
+    entries: Annotated[list[DeduplicationEntry], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []
 
 
 class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
