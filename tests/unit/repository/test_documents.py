@@ -44,7 +44,11 @@ def test_every_page_is_within_two_clicks_of_the_readme() -> None:
 
 
 def test_pages_that_the_code_names_exist() -> None:
-    files = [*(ROOT / "src").rglob("*.py"), *(ROOT / "benchmarks").glob("*.py"), *(ROOT / "deploy").glob("[!.]*")]
+    files = [
+        *(ROOT / "src").rglob("*.py"),
+        *(ROOT / "benchmarks").glob("*.py"),
+        *filter(Path.is_file, (ROOT / "deploy").rglob("[!.]*")),
+    ]
     named = {name for file in files for name in re.findall(rb"docs/[\w/-]+\.md", file.read_bytes())}
     assert named
     assert {name for name in named if not (ROOT / name.decode()).exists()} == set()
