@@ -64,14 +64,14 @@ class NodeStorage(Storage):
     def _open_values(self, ports: Ports) -> Values:
         options = ports.options
         self.pages = PageStore(self.commits, ports.clock, ports.count)
-        self.endings = DeduplicationStore(ports.engine, self.commits)
+        self.deduplication = DeduplicationStore(ports.engine, self.commits)
         self.recent = RecentOperations(ports.clock, self.began_empty, options.clock_skew_max_ms, options.grace_ms)
         self.arrivals = Arrivals()
         self.decoded = DecodedRecords()
-        return NodeValues(self.pages, self.endings, self.recent, self.arrivals, self.decoded)
+        return NodeValues(self.pages, self.deduplication, self.recent, self.arrivals, self.decoded)
 
     def _open_hints(self, ports: Ports) -> HintStore:
-        return NodeHintStore(ports, self.commits, self.values, self.endings)
+        return NodeHintStore(ports, self.commits, self.values, self.deduplication)
 
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:
         if self._view.discards(key):
@@ -94,4 +94,4 @@ class NodeStorage(Storage):
                 old = self.records.previous(key)[0]
             except StorageError:
                 old = None
-            self.endings.note(key, old, new)
+            self.deduplication.note(key, old, new)

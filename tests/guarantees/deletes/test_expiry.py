@@ -148,8 +148,8 @@ def test_a_change_that_was_delayed_beyond_its_expiry_ends_the_key(conflicts: str
 def test_a_time_in_the_past_ends_the_key_immediately(conflicts: str) -> None:
     cluster = with_a_slow_clock(conflicts)
     first, second = cluster.first, cluster.second
-    endings = ["SET @ w PXAT 1", "SET @ w GET EXAT 1", "GETEX @ PXAT 1"]
-    for key, (written, ending) in enumerate(product(["SET @ v", "SET @ 1; INCR @"], endings)):
+    deduplication = ["SET @ w PXAT 1", "SET @ w GET EXAT 1", "GETEX @ PXAT 1"]
+    for key, (written, ending) in enumerate(product(["SET @ v", "SET @ 1; INCR @"], deduplication)):
         if conflicts == "none":
             assert cluster.call(first, on_numbered_key(key, f"{written}; MULTI; {ending}; EXISTS @; EXEC"))[1] == 0
             assert cluster.call(second, on_numbered_key(key, "EXISTS @")) == 0

@@ -14,7 +14,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.retries import late_attempts
-from quorate.node.retries.deduplication_store import ENDINGS, IN_DOUBT
+from quorate.node.retries.deduplication_store import ENTRY_ROWS, IN_DOUBT
 from quorate.node.retries.messages import DeduplicationAsk
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 from tests.guarantees.support.clusters import isolate
@@ -352,7 +352,7 @@ def test_endings_outlast_a_long_partition_and_are_removed_after_it() -> None:
     cluster.world.run(2 * EXPIRED_KEPT_MS)
     cluster.heal()
     cluster.world.run(2 * EXPIRED_KEPT_MS + 10_000)
-    assert cluster.rows(ENDINGS) == cluster.rows(IN_DOUBT) == 0
+    assert cluster.rows(ENTRY_ROWS) == cluster.rows(IN_DOUBT) == 0
     assert cluster.shown() == {(b"new",)}
 
 

@@ -108,7 +108,7 @@ class PagedMembers(Members):
         self.pages = pages
         self._top = collection.elements[0]
         self._hidden_before = collection.hidden_before
-        self._resets = {(mark.name, mark.actor, mark.run): mark for mark in collection.marks}
+        self._resets = {(observed.name, observed.actor, observed.run): observed for observed in collection.marks}
         self._shown: Paged | None = None
 
     @property

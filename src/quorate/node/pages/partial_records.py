@@ -182,13 +182,17 @@ class PartialRecord:
     def _names_with_resets(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
         """The names of the members that the write must read to update the record's observed resets. Each may cost a
         page."""
-        resets = [mark for record in records for mark in observed_resets_in(record.elements)]
+        resets = [observed for record in records for observed in observed_resets_in(record.elements)]
         if resets and len(records) == 1 and not linear:
             written = [element for named in self._named.values() for group in named.values() for element in group]
             if not may_drop_resets(records[0].elements, written, self._now_ms):
                 since = key_epoch_of(records[0], self._now_ms).since
-                resets = [mark for mark in resets if mark.actor == actor or (not mark.reset and mark.time < since)]
-        return {mark.name for mark in resets}
+                resets = [
+                    observed
+                    for observed in resets
+                    if observed.actor == actor or (not observed.reset and observed.time < since)
+                ]
+        return {observed.name for observed in resets}
 
     def _piled_up(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
         """The names of further members from older key epochs. During a partition, a write counts them to choose which
@@ -316,19 +320,19 @@ class PartialRecord:
             return others, trees
         new: dict[bytes, dict[Element, ObservedReset]] = {}
         for element in resets:
-            mark = element.value
+            observed = element.value
             is_new = element.counter == event.counter and element.actor == event.actor
-            if is_new and isinstance(mark, ObservedReset) and self._has_removed(mark, partial_record.elements):
-                new.setdefault(mark.name[:1], {})[element] = mark
+            if is_new and isinstance(observed, ObservedReset) and self._has_removed(observed, partial_record.elements):
+                new.setdefault(observed.name[:1], {})[element] = observed
         for moved in new.values():
             trees = reset_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
             others = [element for element in others if element not in moved]
         return others, trees
 
-    def _has_removed(self, mark: ObservedReset, after: Elements) -> bool:
-        """True if `mark` is a reset, not a checkpoint, and the write has removed its counter shard."""
-        is_named = mark.name in self._named.get(mark.name[:1], ())
-        return mark.reset and is_named and reset_trees.has_ended(mark, after)
+    def _has_removed(self, observed: ObservedReset, after: Elements) -> bool:
+        """True if `observed` is a reset, not a checkpoint, and the write has removed its counter shard."""
+        is_named = observed.name in self._named.get(observed.name[:1], ())
+        return observed.reset and is_named and reset_trees.has_ended(observed, after)
 
     def _staying(self, built_on: Record, event: ElementEvent) -> Selection:
         """Selects the elements that stay when a write has dropped some key epochs."""

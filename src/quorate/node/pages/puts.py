@@ -141,7 +141,10 @@ def for_resets(
     resets = (
         [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
     )
-    found = [layout.named(pages, top, {mark.name for mark in resets if mark.name[:1] == top.name}) for top in kept]
+    found = [
+        layout.named(pages, top, {observed.name for observed in resets if observed.name[:1] == top.name})
+        for top in kept
+    ]
     return [element for named in found for elements in named.values() for element in elements]
 
 

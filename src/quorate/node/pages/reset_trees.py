@@ -144,14 +144,16 @@ def with_removals(
     # Start a new tree now and then, because one that kept growing could never be dropped.
     last = own[-1] if own and (is_full or _tree_in(own[-1]).tree.size_bytes < ELEMENTS_BYTES_MAX) else None
     top, seen = (None, {}) if last is None else (_top(last), dict(_tree_in(last).seen))
-    before = {} if top is None else layout.named(pages, top, sorted({mark.name for mark in resets}))
+    before = {} if top is None else layout.named(pages, top, sorted({observed.name for observed in resets}))
     after = dict(before)
-    for mark in resets:
-        element = Element(mark.name, mark.actor, mark.counter, mark.time, Sum(mark.run, mark.amount))
-        elements = after.get(mark.name, ())
+    for observed in resets:
+        element = Element(
+            observed.name, observed.actor, observed.counter, observed.time, Sum(observed.run, observed.amount)
+        )
+        elements = after.get(observed.name, ())
         if all(shard_of(one) != shard_of(element) or one.counter < element.counter for one in elements):
-            after[mark.name] = _ordered([*[one for one in elements if shard_of(one) != shard_of(element)], element])
-        seen[mark.actor] = max(mark.counter, seen.get(mark.actor, 0))
+            after[observed.name] = _ordered([*[one for one in elements if shard_of(one) != shard_of(element)], element])
+        seen[observed.actor] = max(observed.counter, seen.get(observed.actor, 0))
     # A reset tree needs no order by score, so those edits are never applied.
     top = LongEdit(pages, None, fanout).postponing(lambda: layout.changed(pages, top, before, after, fanout))
     assert top is not None, "it has the new resets"
@@ -207,7 +209,9 @@ def synced_trees(left: Record, right: Record, elements: Elements) -> Elements:
     mine, theirs = trees_in(left.elements), trees_in(right.elements)
     if mine == theirs:
         return mine
-    floor = max([mark.counter for mark in observed_resets_in(elements) if mark.actor == ACTOR_MAX], default=0)
+    floor = max(
+        [observed.counter for observed in observed_resets_in(elements) if observed.actor == ACTOR_MAX], default=0
+    )
     standing: dict[tuple[bytes, Actor, int], Element] = {}
     for own, others, clock in ((mine, theirs, right.clock), (theirs, mine, left.clock)):
         for element in own:
@@ -251,10 +255,12 @@ def first_removed(trees: Elements, kind: bytes) -> bytes:
     return _tree_in(min(resets, key=lambda element: element.time)).tree.root if resets else b""
 
 
-def has_ended(mark: ObservedReset, values: Elements) -> bool:
-    """True if the counter shard that `mark` refers to is not among `values`."""
-    runs = [shard_of(element) for element in elements_of(values, mark.name) if as_resettable(element.value) is not None]
-    return (mark.name, mark.actor, mark.run) not in runs
+def has_ended(observed: ObservedReset, values: Elements) -> bool:
+    """True if the counter shard that `observed` refers to is not among `values`."""
+    runs = [
+        shard_of(element) for element in elements_of(values, observed.name) if as_resettable(element.value) is not None
+    ]
+    return (observed.name, observed.actor, observed.run) not in runs
 
 
 def _continues(elements: Elements, seen: VersionVector, known: VersionVector) -> bool:

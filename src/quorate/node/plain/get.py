@@ -109,7 +109,7 @@ class ExtendedGet(GetOperation):
         if bucket.shows_one:
             record = storage.values.resolved(record)
         try:
-            shown = storage.endings.applied(self.key, record, bucket.last_write_wins)
+            shown = storage.deduplication.applied(self.key, record, bucket.last_write_wins)
         except StorageError:
             return record  # The other members are asked.
         if shown is not record:

@@ -143,7 +143,7 @@ class PlainPath(Path):
         if request.operation and placement.coordinates:
             node.storage.recent.note(key, request.operation, request.value, request.delete)
         if result.context.ended and placement.coordinates:
-            node.storage.endings.note(key, found[0], decode_record(body))
+            node.storage.deduplication.note(key, found[0], decode_record(body))
         witnesses = cast(PlainPut, put).witnesses if replaces_all else None
         uncertain, replaces_elements = replaces_all and node.bootstrap.may_lack_writes(key), _holds_elements(found[0])
         if witnesses is None and not uncertain and not replaces_elements and self._put_batches.takes(put, plan, body):

@@ -65,7 +65,9 @@ def beside(own: Sibling, record: Record, last_write_wins: bool, elements_follow:
     if lists_as_ended(record, own.operation):
         ended.append(own.operation)
     time = max([latest_time(record.elements), *[sibling.time for sibling in others]])
-    resets = [mark for mark in observed_resets_in(record.elements) if mark.reset] + observed_resets_for(record.elements)
+    resets = [observed for observed in observed_resets_in(record.elements) if observed.reset] + observed_resets_for(
+        record.elements
+    )
     return Context(record.clock, time, 0, latest_of(tuple(ended)), tuple(resets[:CONTEXT_MARKS_MAX]))
 
 

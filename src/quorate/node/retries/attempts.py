@@ -201,21 +201,21 @@ def _representatives(siblings: list[Sibling]) -> list[Sibling]:
     return [_representative(sibling, chosen, ends) for sibling in siblings]
 
 
-def _note_ends(ending: Sibling, siblings: list[Sibling], spared: int, ends: dict[int, Sibling]) -> None:
-    ends.update({one: ending for one in ends_among(ending, siblings) if one != spared and one not in ends})
+def _note_ends(ender: Sibling, siblings: list[Sibling], spared: int, ends: dict[int, Sibling]) -> None:
+    ends.update({one: ender for one in ends_among(ender, siblings) if one != spared and one not in ends})
 
 
 def _representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int, Sibling]) -> Sibling:
     representative = chosen.get(sibling.operation, sibling)
     while representative.operation in ends:
-        ending = ends[representative.operation]
-        representative = chosen.get(ending.operation, ending)
+        ender = ends[representative.operation]
+        representative = chosen.get(ender.operation, ender)
     return representative
 
 
-def ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
-    """The operations that `ending` has ended, including those of `siblings` that it lists only by name."""
-    ends, ended = ending.ends, ending.ended
+def ends_among(ender: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
+    """The operations that `ender` has ended, including those of `siblings` that it lists only by name."""
+    ends, ended = ender.ends, ender.ended
     for sibling in siblings:
         if ended and sibling.operation and name_of_operation(sibling.operation) in ended:
             ends += (sibling.operation,)

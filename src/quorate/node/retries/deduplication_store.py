@@ -23,7 +23,7 @@ from quorate.node.retries.messages import DeduplicationEntry
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import opened, sealed
 
-ENDINGS: Final = b"\xffe"
+ENTRY_ROWS: Final = b"\xffe"
 """The prefix of an entry's row, before the key's hash and the operation. Backups keep rows with this first byte."""
 IN_DOUBT: Final = b"attempts_in_doubt "
 """The prefix of a row that lists a storage key as having in-doubt attempts."""
@@ -33,7 +33,7 @@ _WRITE: Final = struct.Struct(">QQQ")
 
 
 def _row(key: bytes, operation: int) -> bytes:
-    return ENDINGS + _NAME.pack(xxh3_64_intdigest(key), operation)
+    return ENTRY_ROWS + _NAME.pack(xxh3_64_intdigest(key), operation)
 
 
 def entries_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:
@@ -92,13 +92,13 @@ class DeduplicationStore:
         self._commits.wait(False, no_waiter, None)
 
     def is_empty(self) -> bool:
-        return next(iter(self._engine.scan(Space.META, ENDINGS, prefix_end(ENDINGS))), None) is None
+        return next(iter(self._engine.scan(Space.META, ENTRY_ROWS, prefix_end(ENTRY_ROWS))), None) is None
 
     def remove_older(self, time: int, start: bytes, limit: int) -> bytes:
         """Scan `limit` rows from `start`, and remove those older than the HLC `time`. Returns the next start, or
         b""."""
         self._commits.flush()
-        rows = list(islice(self._engine.scan(Space.META, start, prefix_end(ENDINGS)), limit))
+        rows = list(islice(self._engine.scan(Space.META, start, prefix_end(ENTRY_ROWS)), limit))
         for row, stored in rows:
             document = opened(stored)
             if not document or _WRITE.unpack(document)[2] < time:

@@ -68,7 +68,7 @@ def unless_ended(
         left_ms = int(ends_ms - clock.monotonic_ms())
         refusal = _INTERRUPTED if left_ms <= 0 or node.view.version != version else ""
         try:
-            if covered(node.storage.endings.of(question.key, question.operations[0]), question.clock):
+            if covered(node.storage.deduplication.of(question.key, question.operations[0]), question.clock):
                 refusal = FORGOTTEN
         except StorageError:
             refusal = _INTERRUPTED

@@ -26,7 +26,7 @@ from quorate.node.membership.view import NodeView
 from quorate.node.peers.peers import NodePeers
 from quorate.node.regions.messages import BacklogAsk
 from quorate.node.retries.deduplication import attempts_in_doubt, covered
-from quorate.node.retries.deduplication_store import ENDINGS
+from quorate.node.retries.deduplication_store import ENTRY_ROWS
 from quorate.node.retries.messages import DeduplicationAsk, DeduplicationReply
 from quorate.node.storage import NodeStorage
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
@@ -79,7 +79,7 @@ class LateAttempts:
         self._has_new_keys = self._is_settling = self._stopped = False
         self._lacks_answers = False
         """True if the last pass left keys for which some members have not answered."""
-        storage.endings.on_key_in_doubt = self._on_key_in_doubt
+        storage.deduplication.on_key_in_doubt = self._on_key_in_doubt
         peers.dispatch.register(
             {
                 DeduplicationAsk: self._on_ask,
@@ -91,7 +91,7 @@ class LateAttempts:
     def start(self) -> None:
         """Start the background tasks. Raises `StorageError`."""
         run(self._collect_for_ever(), lambda _: None)
-        if self._storage.endings.keys_in_doubt(b"", 1):
+        if self._storage.deduplication.keys_in_doubt(b"", 1):
             self._on_key_in_doubt()
 
     def stop(self) -> None:
@@ -123,7 +123,7 @@ class LateAttempts:
         answered = self._members_that_answered(question)
         for member, reply in replies.items():
             if entries := covered(reply.entries, question.clock):
-                self._storage.endings.add(key, entries)
+                self._storage.deduplication.add(key, entries)
             if reply.status == Status.OK:
                 answered.add(member)
         if len(self._answered) >= ENDINGS_ANSWERS_MAX:
@@ -141,7 +141,7 @@ class LateAttempts:
         is_complete = await self.ask(question, _BACKGROUND_MS)
         if self._stopped:
             return record, False
-        record = self._storage.endings.applied(key, record, self._view.bucket_of(key).last_write_wins)
+        record = self._storage.deduplication.applied(key, record, self._view.bucket_of(key).last_write_wins)
         left = question_about(key, record).operations
         return record, not left or (is_complete and set(left) <= set(question.operations))
 
@@ -163,7 +163,7 @@ class LateAttempts:
 
     def _on_ask(self, member: int, message: DeduplicationAsk, age_ms: float) -> None:
         try:
-            found = [one for asked in message.operations for one in self._storage.endings.of(message.key, asked)]
+            found = [one for asked in message.operations for one in self._storage.deduplication.of(message.key, asked)]
         except StorageError:
             self._peers.send(member, DeduplicationReply(message.id, Status.FENCED))
         else:
@@ -190,7 +190,7 @@ class LateAttempts:
     async def _settle_pass(self) -> None:
         start, lacks_answers = b"", False
         try:
-            while self._may_write() and (keys := self._storage.endings.keys_in_doubt(start, ENDINGS_CHUNK_ROWS)):
+            while self._may_write() and (keys := self._storage.deduplication.keys_in_doubt(start, ENDINGS_CHUNK_ROWS)):
                 start = keys[-1] + b"\0"
                 for key in keys:
                     lacks_answers |= not (self._may_write() and await self._settle(key))
@@ -205,7 +205,7 @@ class LateAttempts:
         storage, view, version = self._storage, self._view, self._view.version
         record = storage.records.previous(key)[0]
         if record is None or view.bucket_of(key).serialised:
-            storage.endings.clear_in_doubt(key)
+            storage.deduplication.clear_in_doubt(key)
             return True
         _, is_complete = await self.settled(key, record)
         if not self._may_write() or view.version != version:
@@ -213,11 +213,11 @@ class LateAttempts:
         bucket, latest = view.bucket_of(key), storage.records.previous(key)[0]
         if latest is None or latest.siblings != record.siblings:
             self._has_new_keys = True
-        elif (shown := storage.endings.applied(key, latest, bucket.last_write_wins)) is not latest:
+        elif (shown := storage.deduplication.applied(key, latest, bucket.last_write_wins)) is not latest:
             storage.merge(key, encode_record(shown), bucket, no_waiter, None)
             self._has_new_keys = True
         elif is_complete:
-            storage.endings.clear_in_doubt(key)
+            storage.deduplication.clear_in_doubt(key)
         return is_complete
 
     def _may_write(self) -> bool:
@@ -230,7 +230,9 @@ class LateAttempts:
         while self._may_write():
             await pause(self._ports, _COLLECT_INTERVAL_MS)
             try:
-                is_clear = self._may_write() and not self._storage.endings.is_empty() and await self._all_are_clear()
+                is_clear = (
+                    self._may_write() and not self._storage.deduplication.is_empty() and await self._all_are_clear()
+                )
                 if is_clear and was_clear:
                     await self._collect()
                 was_clear = is_clear
@@ -254,8 +256,8 @@ class LateAttempts:
         self._peers.send(member, DeduplicationReply(message.id, Status.NOT_READY if self._has_backlog() else Status.OK))
 
     async def _collect(self) -> None:
-        start, before = ENDINGS, (self._ports.clock.wall_ms() - EXPIRED_KEPT_MS) << LOGICAL_BITS
+        start, before = ENTRY_ROWS, (self._ports.clock.wall_ms() - EXPIRED_KEPT_MS) << LOGICAL_BITS
         while start and self._may_write():
-            start = self._storage.endings.remove_older(before, start, ENDINGS_CHUNK_ROWS)
+            start = self._storage.deduplication.remove_older(before, start, ENDINGS_CHUNK_ROWS)
             await admission(self._ports, self._load.background, 1)
             await pause(self._ports, 1)

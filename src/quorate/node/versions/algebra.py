@@ -230,8 +230,8 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
     if shown.operation != latest.operation:
         # If that write has several attempts, keep the latest, as other replicas do.
         attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
-        if ending := [one for one in attempts if latest.operation in ends_among(one, [latest])]:
-            return [latest, winner(ending)]
+        if ender := [one for one in attempts if latest.operation in ends_among(one, [latest])]:
+            return [latest, winner(ender)]
     return [latest]
 
 

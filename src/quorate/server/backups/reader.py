@@ -34,7 +34,7 @@ from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PAGES, PageSet
 from quorate.node.restore.merged_records import StoredRecord, merged_records
 from quorate.node.retries.deduplication import with_names_restored
-from quorate.node.retries.deduplication_store import ENDINGS, entries_in
+from quorate.node.retries.deduplication_store import ENTRY_ROWS, entries_in
 from quorate.node.retries.messages import DeduplicationEntry
 from quorate.node.transactions.intent_types import KeyName
 from quorate.node.transactions.intents import restored
@@ -63,7 +63,7 @@ def _resolved(body: bytes) -> bytes:
 
 def _may_have_endings(snapshot: Snapshot) -> bool:
     try:
-        return next(iter(snapshot.scan(Space.META, ENDINGS, prefix_end(ENDINGS))), None) is not None
+        return next(iter(snapshot.scan(Space.META, ENTRY_ROWS, prefix_end(ENTRY_ROWS))), None) is not None
     except StorageError:
         return True
 
