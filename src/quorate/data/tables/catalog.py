@@ -58,8 +58,6 @@ class Catalog:
         self.in_doubt: deque[tuple[Table, Item]] = deque()
         """The table and key of each write by this node whose outcome is unknown. `late_writes` resolves them."""
         self.stream_search = StreamSearch()
-        self.changed: dict[bytes, None] = {}
-        """The buckets whose descriptions this node has written since `upkeep` last looked."""
 
     async def table(self, session: Session, name: str, need: Need) -> Table:
         """The description of a table, possibly cached, if the user has the right `need`. Raises `TableError` or
@@ -151,7 +149,6 @@ class Catalog:
             await store(inside, (table.bucket, DESCRIPTION_KEY), table)
 
         await transact(session, [(table.bucket, DESCRIPTION_KEY)], body)
-        self.changed[table.bucket] = None
         await indexes.declare(self.node, table.bucket, table)
 
     async def prepare_bucket(self, session: Session, bucket: bytes) -> None:
@@ -189,7 +186,6 @@ class Catalog:
 
         table = await transact(session, [key], body)
         self._leases.pop(name, None)
-        self.changed[table.bucket] = None
         await indexes.declare(self.node, table.bucket, None if table.deleting else table)
         return table
 

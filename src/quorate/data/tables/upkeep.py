@@ -1,15 +1,15 @@
 """Background work on tables: deletes expired items, counts items, declares indexes, and finishes deletions.
 
-One reachable member is responsible for each table. The node that has last changed a table's description also works on
-it for a minute, because the responsible one may not have noticed the table yet. Two nodes do no harm: an expiry is a
-conditional delete like any other, and so appears in the stream once.
+One reachable member is responsible for each table. If two members both consider themselves responsible, no harm is
+done: an expiry is a conditional delete like any other, and so appears in the stream once.
 
-Tables are read round-robin, one page at a time, so that a large one does not delay the expiry in a small one.
+A pass over a table reads one page in each step. Other tables have their steps while it rests, so a large table does not
+delay the expiry in a small one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -31,11 +31,12 @@ from quorate.data.tables.values import Item, item_size
 from quorate.node.store import Store
 
 _REST_FACTOR: Final = 9
-"""After each step, the work pauses for this many times as long as the step took."""
+"""A step is followed by a rest of this many times its length. Passes that are under way together rest longer."""
 _INTERVAL_MS: Final = 5_000
 """The time from the end of one pass over a table to the start of the next."""
-_ABSENT_INTERVAL_MS: Final = 60_000
-"""The same for a bucket that had no table."""
+_ABSENT_MS_PER_BUCKET: Final = 50
+"""A bucket without a table is checked at the same interval, but less often if a node has over 100 buckets."""
+_ABSENT_INTERVAL_MS_MAX: Final = 60_000
 _COPY_MS: Final = 200
 """How long one step copies the streams of a table that is being deleted."""
 
@@ -59,8 +60,6 @@ class Upkeep:
         self._catalog = catalog
         self._due_ms: dict[bytes, float] = {}
         """The monotonic time of the next step, for each bucket that this node works on."""
-        self._helps_until_ms: dict[bytes, float] = {}
-        """The buckets that this node works on because it has changed their descriptions."""
         self._passes: dict[bytes, _Pass] = {}
 
     async def round(self) -> None:
@@ -69,7 +68,9 @@ class Upkeep:
         await late_writes.resolve_in_doubt(self._database, self._catalog)
         self._catalog.stream_search.forget_if_idle(clock.monotonic_ms())
         ends_ms = clock.monotonic_ms() + _INTERVAL_MS
-        while clock.monotonic_ms() < ends_ms and (due := self._due_buckets()):
+        while clock.monotonic_ms() < ends_ms and ((due := self._due_buckets()) or self._passes):
+            if not due:
+                await Session(self._database).pause(max(1, min(ends_ms, *self._due_ms.values()) - clock.monotonic_ms()))
             for bucket in due:
                 session = Session(self._database)
                 outcome = await session.outcome(self._step(session, bucket))
@@ -78,20 +79,15 @@ class Upkeep:
                 await session.pause()
 
     def _due_buckets(self) -> list[bytes]:
-        node, now_ms, changed = self._node, self._database.clock.monotonic_ms(), self._catalog.changed
-        self._helps_until_ms = {bucket: ends_ms for bucket, ends_ms in self._helps_until_ms.items() if ends_ms > now_ms}
-        self._helps_until_ms |= dict.fromkeys(changed, now_ms + _ABSENT_INTERVAL_MS + _INTERVAL_MS)
+        node, now_ms = self._node, self._database.clock.monotonic_ms()
         members = [member.number for member in node.ring().members if node.reachable(member.number)]
-        self._due_ms = {
-            bucket: 0 if bucket in changed else self._due_ms.get(bucket, 0)
-            for bucket in (self._catalog.buckets() if members and node.serves else ())
-            if bucket in self._helps_until_ms or members[xxh3_64_intdigest(bucket) % len(members)] == node.self_number()
-        }
+        buckets = self._catalog.buckets() if members and node.serves else []
+        mine = [one for one in buckets if members[xxh3_64_intdigest(one) % len(members)] == node.self_number()]
+        self._due_ms = {bucket: self._due_ms.get(bucket, 0) for bucket in mine}
         self._passes = {bucket: one for bucket, one in self._passes.items() if bucket in self._due_ms}
-        changed.clear()
         return [bucket for bucket, due_ms in self._due_ms.items() if due_ms <= now_ms]
 
-    async def _step(self, session: Session, bucket: bytes) -> int:
+    async def _step(self, session: Session, bucket: bytes) -> float:
         """Do a bounded amount of work on a table, and return the milliseconds until its next step."""
         running = self._passes.pop(bucket, None)
         if running is None:
@@ -99,16 +95,18 @@ class Upkeep:
             await indexes.declare(self._node, bucket, None if table is None or table.deleting else table)
             if table is None or table.deleting:
                 is_gone = table is None or await self._catalog.drop(session, bucket, _COPY_MS)
-                return _ABSENT_INTERVAL_MS if is_gone else 0
+                absent_ms = min(_ABSENT_MS_PER_BUCKET * len(self._due_ms), _ABSENT_INTERVAL_MS_MAX)
+                return max(_INTERVAL_MS, absent_ms) if is_gone else 0
             await self._activate_indexes(session, table)
             counts = session.now_ms() - (table.counted_ms or table.created_ms) >= limits.COUNT_INTERVAL_MS
             if not counts and not table.ttl_attribute:
                 return _INTERVAL_MS
             running = _Pass(table, reads.scan(session, table), session.now_ms(), {} if counts else None)
-        while await self._advance(session, running):
-            if not running.source.holds_items:  # A pass that waits takes no memory for items.
-                self._passes[bucket] = running
-                return 0
+        has_more, busy_ms = await self._advance(session, running)
+        if has_more:
+            self._passes[bucket] = running
+            return _REST_FACTOR * busy_ms * len(self._passes)
+        await session.pause(_REST_FACTOR * busy_ms)
         if running.counts is not None:
             await self._change(
                 session, running.table, partial(replace, counts=running.counts, counted_ms=running.began_ms)
@@ -130,26 +128,26 @@ class Upkeep:
     async def _change(self, session: Session, table: Table, change: Callable[[Table], Table]) -> None:
         await self._catalog.change(session, table.name, lambda now: change(now) if now.id == table.id else now)
 
-    async def _advance(self, session: Session, running: _Pass) -> bool:
-        """Count and expire the next items of a pass. Returns False at its end, or if the table is being deleted."""
+    async def _advance(self, session: Session, running: _Pass) -> tuple[bool, float]:
+        """Count and expire about a page of items. Returns whether the pass continues, and the time spent reading."""
         clock, (table, source, _, counts) = self._database.clock, running
-        began_ms = clock.monotonic_ms()
-        items = await source.more(limits.LISTED_ITEMS_MAX)
-        if items is None:
-            return False
-        if counts is not None:
-            for item in items:
-                for name, entry in [("", item), *[(index.name, table.entry(item, index)) for index in table.indexes]]:
-                    number, size = counts.get(name, (0, 0))
-                    counts[name] = (number + (entry is not None), size + item_size(entry))
-        busy_ms = clock.monotonic_ms() - began_ms
-        current = await self._catalog.find(session, table.name)  # Its TTL may have been disabled since the pass began.
-        if current is None or current.id != table.id or current.deleting:
-            return False
-        if current.ttl_attribute:
-            await self._expire(session, current, items)
-        await session.pause(_REST_FACTOR * busy_ms)
-        return True
+        busy_ms, read = 0.0, 0
+        while read < limits.LISTED_ITEMS_MAX or source.holds_items:  # A pass that waits keeps no items in memory.
+            began_ms = clock.monotonic_ms()
+            items = await source.more(limits.LISTED_ITEMS_MAX)
+            if counts is not None:
+                _count(counts, table, items or ())
+            busy_ms += clock.monotonic_ms() - began_ms
+            if items is None:
+                return False, busy_ms
+            if items:
+                current = await self._catalog.find(session, table.name)  # Its TTL may have been disabled since.
+                if current is None or current.id != table.id or current.deleting:
+                    return False, busy_ms
+                if current.ttl_attribute:
+                    await self._expire(session, current, items)
+            read += len(items)
+        return True, busy_ms
 
     async def _expire(self, session: Session, table: Table, items: list[Item]) -> None:
         now_s = session.now_ms() // 1000
@@ -163,3 +161,10 @@ class Upkeep:
                 self._node.count("dynamodb_expired_items")
 
         await for_each(session, [item for item in items if holds(is_expired, item)], expire)
+
+
+def _count(counts: dict[str, tuple[int, int]], table: Table, items: Sequence[Item]) -> None:
+    for item in items:
+        for name, entry in [("", item), *[(index.name, table.entry(item, index)) for index in table.indexes]]:
+            number, size = counts.get(name, (0, 0))
+            counts[name] = (number + (entry is not None), size + item_size(entry))

@@ -246,6 +246,7 @@ def test_items_expire_in_a_table_whose_bucket_was_just_found_empty(cluster: Tabl
     keep_up()
     cluster.create()
     expire_now(cluster, TABLE)
+    cluster.world.run(5_000)
     keep_up()
     assert cluster.items() == []
 
