@@ -28,7 +28,7 @@ TWO_SEPARATED: Final = replace(SEPARATED, nodes=5)
 WHY: Final = "only this workload replaces buckets"
 
 
-@mutant("A read that learns of a newer ring stays in its retired bucket generation.", ("model",), PAUSED, WHY)
+@mutant("A read that learns of a newer ring stays in its retired bucket epoch.", ("model",), PAUSED, WHY)
 def reads_stay_in_a_retired_bucket_epoch(patches: Patches) -> None:
     def of_get(self: Any, request: GetRequest) -> Any:
         return genuine(self, request) if request.bucket == bucket_name(request.bucket) else request
@@ -36,20 +36,18 @@ def reads_stay_in_a_retired_bucket_epoch(patches: Patches) -> None:
     genuine = patches.replace(LiveBuckets, "of_get", of_get)
 
 
-@mutant(
-    "A write that learns of a newer ring is acknowledged in its retired bucket generation.", ("model",), PAUSED, WHY
-)
+@mutant("A write that learns of a newer ring is acknowledged in its retired bucket epoch.", ("model",), PAUSED, WHY)
 def writes_end_in_a_retired_bucket_epoch(patches: Patches) -> None:
     patches.replace(NodeView, "is_retired", lambda self, key: False)
     patches.replace(LiveBuckets, "ends", lambda self, key, waiting: False)
 
 
-@mutant("The previous bucket generation is removed, so a rollback finds nothing.", ("model",), CALM, WHY)
+@mutant("The previous bucket epoch is removed, so a rollback finds nothing.", ("model",), CALM, WHY)
 def the_previous_bucket_epoch_is_removed(patches: Patches) -> None:
     patches.replace(BucketEpochs, "is_dropped", BucketEpochs.is_retired)
 
 
-@mutant("The records of dropped bucket generations stay on the disks.", ("heal",), CALM, WHY)
+@mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), CALM, WHY)
 def dropped_records_stay(patches: Patches) -> None:
     patches.replace(DroppedBuckets, "_remove", lambda self, key: None)
 

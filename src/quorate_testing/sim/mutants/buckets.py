@@ -1,4 +1,4 @@
-"""Planted bugs in how buckets change: their n, r, w and conflicts, and the copies that come with hosts."""
+"""Planted bugs in changes of a bucket's n, r, w and conflicts, and in the copies that are added as a cluster grows."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Planted bugs in how what is dead is forgotten: tombstones, expiry, collection, and stores that were set back."""
+"""Planted bugs in the removal of tombstones and expired values, and in stores that were set back to a snapshot."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def read_repair_drops_tombstones(patches: Patches) -> None:
 )
 def collection_without_proof(patches: Patches) -> None:
     patches.replace(collector, "_confirmed", lambda answers, member: frozenset(range(COLLECT_ENTRIES_MAX)))
-    stop_comparing(patches)  # So that what differs does so for long enough to be met.
+    stop_comparing(patches)  # Replicas then differ for long enough that a collection meets the difference.
 
 
 @mutant("Tombstones are removed after half of `grace`.", ("G",), _DAYS, _WHY)

@@ -1,4 +1,4 @@
-"""Planted bugs in what makes replicas equal without any read: hash trees and exchanges."""
+"""Planted bugs in anti-entropy: hash trees and exchanges."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from quorate_testing.sim.options import SimOptions
 
 
 def stop_comparing(patches: Patches) -> None:
-    """No node begins an exchange."""
+    """Keep all nodes from beginning exchanges."""
     patches.replace(AntiEntropy, "start", lambda self: None)
     patches.replace(AntiEntropy, "wake", lambda self, peer: None)
 
