@@ -7,6 +7,7 @@ reply. The same coroutine runs alone, in a transaction and in a script. Only its
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import cast
 
 from quorate.api.resp import replies
@@ -15,6 +16,7 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import PendingReply
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
+from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.dynamo.quorum.requests import PutResult
@@ -51,6 +53,10 @@ class Call(Session):
 
     def key(self, name: bytes) -> Key:
         return self.connection.key(name)
+
+    async def many_keys(self, names: list[bytes]) -> list[Key]:
+        """Apply `key` to each name, in steps."""
+        return await slices.mapped(self, names, partial(map, self.key))
 
     def reply(self, result: bytes | Failure) -> None:
         self.pending.fill(encoded(result))

@@ -12,8 +12,12 @@ from typing import Any, Final
 from quorate.api.arguments import INTEGER_DIGITS_MAX
 from quorate.api.resp import replies
 from quorate.api.resp.pipeline import CHANGES, MEMBERS, NO_KEYS, READS, SETS
+from quorate.base.limits import COMMAND_ARGUMENTS_MAX
 
-ANY_NUMBER = 1 << 30
+ANY_NUMBER = 1 << 16
+"""The usual limit on a command's arguments. Handlers may go through that many without a pause."""
+VERY_MANY = COMMAND_ARGUMENTS_MAX
+"""The limit of commands that programs give whole lists of keys or members. They must work in steps."""
 
 Handler = Callable[[Any, list[bytes]], None]
 """Runs a command. It gets the `RespConnection` and all arguments, starting with the name, after their count is checked.
@@ -121,9 +125,10 @@ class Command:
         """Redis's arity: the number of arguments, or the negated minimum if the number varies."""
         return self.arguments_min if self.arguments_min == self.arguments_max else -self.arguments_min
 
-    def wrong_number(self) -> bytes:
+    def wrong_number(self, count: int) -> bytes:
         """Return the error reply for a wrong number of arguments."""
-        return replies.error("ERR", f"wrong number of arguments for '{self.name}' command")
+        limit = f": it takes at most {self.arguments_max}" if count > self.arguments_max >= ANY_NUMBER else ""
+        return replies.error("ERR", f"wrong number of arguments for '{self.name}' command{limit}")
 
     def handled_by(self, handler: Handler) -> Command:
         """Return a copy of this command with another handler."""

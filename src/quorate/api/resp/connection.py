@@ -42,6 +42,8 @@ from quorate.node.users.users import NOTHING, Account
 
 NO_ROOM: Final = "requests of other clients take up all memory for large values; retry later"
 _ERROR_PREFIX: Final = 45  # "-"
+_ORDERED_KEYS_MAX: Final = 8_192
+"""A command with more keys runs alone, because entering the lanes of all of them would stall the node."""
 _HALF_CLOSED_MS: Final = 500.0
 """A client that has half-closed its connection may still read. After a reply this slow, assume that it has timed
 out."""
@@ -214,7 +216,7 @@ class RespConnection(Client):
     def key_names(self, command: Command, arguments: list[bytes]) -> list[bytes]:
         """Return the canonical name of each key of a command. Rights, ordering and transactions are based on these."""
         given = command.keys(arguments)
-        names = [self.present_name(name) for name in given]
+        names = [self.present_name(name) for name in given] if self.database or self._former_names else given
         database = None if command.target_database is None else command.target_database(arguments)
         if database is not None and database != self.database:
             names[-1] = databases.PREFIXES[database] + given[-1]
@@ -545,7 +547,7 @@ class RespConnection(Client):
         if command is None:
             self.reply(self._refuse(arguments))
         elif not command.arguments_min <= len(arguments) <= command.arguments_max:
-            self.reply(command.wrong_number())
+            self.reply(command.wrong_number(len(arguments)))
         elif command.kind == NO_KEYS or self.unordered:
             self.start(command, arguments)
         elif len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS:
@@ -581,7 +583,7 @@ class RespConnection(Client):
             if command is None:
                 error = self.server.commands.refusal(arguments[0])
             elif not command.arguments_min <= len(arguments) <= command.arguments_max:
-                error = command.wrong_number()
+                error = command.wrong_number(len(arguments))
             else:
                 error = self.denial(command, arguments)
                 if not error:
@@ -605,13 +607,13 @@ class RespConnection(Client):
         ticket.account = self.account
         self.runs_alone = ticket.runs_alone
         if len(ticket.names) > 1:
-            ticket.held_bytes = limits.KEY_IN_USE_BYTES * len(ticket.names)
-            self.held_bytes += ticket.held_bytes
+            ticket.held_bytes += limits.KEY_IN_USE_BYTES * len(ticket.names)
             ticket.more_requests = min(len(ticket.names), limits.FAN_OUT_REQUESTS_MAX) - 1
         elif not ticket.runs_alone:
             ticket.more_requests = len(arguments) // limits.PIPELINE_REQUEST_ARGUMENTS
             if ticket.members:  # Such commands start together, but their coordinator applies them one by one.
                 ticket.more_requests += _size_of(arguments) // limits.PIPELINE_REQUEST_BYTES
+        self.held_bytes += ticket.held_bytes
         self.in_flight += ticket.more_requests
         if self.key_order.enter(ticket):
             self.start(command, arguments)
@@ -625,11 +627,13 @@ class RespConnection(Client):
             if kind == SETS and (len(arguments) > 3 or len(arguments[2]) > self.server.value_bytes_max):
                 kind = CHANGES
             return Ticket(kind, [self.present_name(arguments[1])], frozenset(arguments[command.members]))
-        names = [] if command.lists else self.key_names(command, arguments)
+        is_huge = len(arguments) > _ORDERED_KEYS_MAX
+        names = [] if command.lists or is_huge else self.key_names(command, arguments)
         if names:
             return Ticket(kind, list(dict.fromkeys(names)))
         ticket = Ticket(kind, self.key_order.names())  # A script that declares no key may use any.
         ticket.runs_alone = True
+        ticket.held_bytes = limits.KEY_IN_USE_BYTES * len(arguments) if is_huge else 0
         return ticket
 
     def _started(self, ticket: Ticket, pending: PendingReply) -> None:

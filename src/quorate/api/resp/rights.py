@@ -144,7 +144,7 @@ def check_rights(
         if need is Need.ADMIN or need is Need.ACTION:
             text = f"user '{account.name}'{NO_ADMIN}, and '{command.name}' with these arguments is for admins"
             return text, command.name
-        for bucket in buckets:
+        for bucket in dict.fromkeys(buckets):
             try:
                 require(account, need, bucket)
             except Forbidden as error:

@@ -9,9 +9,11 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code
-from quorate.data import moves, paged_reads
+from quorate.base.limits import ISOLATED_KEYS_MAX
+from quorate.data import moves, paged_reads, slices
 from quorate.data.built_trees import Copy, builder_to_copy
-from quorate.data.keys import Key, require_no_conflicts, require_streams
+from quorate.data.fan_out import for_each
+from quorate.data.keys import Key, require_no_conflicts, require_streams, require_writable
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_if_possible
@@ -46,8 +48,18 @@ async def count_existing(session: Session, keys: Sequence[Key]) -> int:
 
 async def delete(session: Session, keys: Sequence[Key]) -> int:
     """Delete keys, and return how many of them existed."""
-    writes = [PutRequest(*key, changes=DELETE) for key in dict.fromkeys(keys)]
-    return await many_keys.write_all(session, writes)
+    if len(keys) > ISOLATED_KEYS_MAX and session.workspace is None:
+        distinct: dict[Key, None] = {}
+        await slices.converted(session, list(keys), lambda part: distinct.update(dict.fromkeys(part)))
+        keys = list(distinct)
+        if len(keys) > ISOLATED_KEYS_MAX:  # They are too many for a transaction, or to prepare in one step.
+            require_writable(session.store, keys)
+            return sum(await for_each(session, keys, partial(_delete_alone, session)))
+    return await many_keys.write_all(session, [PutRequest(*key, changes=DELETE) for key in dict.fromkeys(keys)])
+
+
+async def _delete_alone(session: Session, key: Key) -> bool:
+    return (await session.put(PutRequest(*key, changes=DELETE))).outcomes == (1,)
 
 
 async def copy(session: Session, source: Key, target: Key, overwrite: bool) -> bool:

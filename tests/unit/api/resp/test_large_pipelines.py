@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from quorate.base import limits
+from quorate.data.types import generic
+from tests.unit.isolated_sessions import Clients
 from tests.unit.resp_session import Session, command
 
 MEMBERS = 3_000
@@ -47,3 +49,12 @@ def test_a_long_queue_does_not_time_out_while_it_moves():
         session.store.release()
     session.scheduler.run()
     assert [isinstance(reply, Exception) for reply in session.replies()] == [False] * count
+
+
+@pytest.mark.extended
+def test_a_command_with_more_than_65536_arguments_runs_or_is_refused_without_a_disconnect(monkeypatch):
+    monkeypatch.setattr(generic, "ISOLATED_KEYS_MAX", 5)
+    client, names = Clients().client(), [b"k%d" % (number % 10) for number in range(70_000)]
+    lines = [("SET", "k1", "v"), ("EXISTS", *names), ("DEL", *names), ("WATCH", *names), ("GET", "k1")]
+    *done, refused, last = client.together(*lines)
+    assert done == [b"OK", 7_000, 1] and "at most 65536" in refused and last is None

@@ -7,10 +7,11 @@ from typing import Final
 from quorate.api.arguments import Convert, content_type, integer, integer_option
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.options import INTEGER_MAX, clauses, database_number, flag, integer_amount, parse_options
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
+from quorate.data import slices
 from quorate.data.ttls import BUCKET
 from quorate.data.typed import dumps
 from quorate.data.types import generic, sorting
@@ -36,7 +37,9 @@ _ENCODINGS: Final = {
 
 
 async def exists(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await generic.count_existing(call, [call.key(name) for name in arguments[1:]]))
+    names = arguments[1:]
+    keys = await call.many_keys(names) if len(names) > slices.ITEMS_PER_STEP else [call.key(name) for name in names]
+    return replies.integer(await generic.count_existing(call, keys))
 
 
 async def type_(call: Call, arguments: list[bytes]) -> bytes:
@@ -44,7 +47,9 @@ async def type_(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def del_(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await generic.delete(call, [call.key(name) for name in arguments[1:]]))
+    names = arguments[1:]
+    keys = await call.many_keys(names) if len(names) > slices.ITEMS_PER_STEP else [call.key(name) for name in names]
+    return replies.integer(await generic.delete(call, keys))
 
 
 async def copy(call: Call, arguments: list[bytes]) -> bytes:
@@ -135,11 +140,11 @@ _COPY: Final = on_keys("copy", copy, 3, ANY_NUMBER, "Copy a value to another key
 _COPY.target_database = _database_of_copy
 
 COMMANDS = [
-    on_keys("exists", exists, 2, ANY_NUMBER, "How many of these keys exist", READ, _GROUP),
-    on_keys("touch", exists, 2, ANY_NUMBER, "How many of these keys exist", READ, _GROUP),
+    on_keys("exists", exists, 2, VERY_MANY, "How many of these keys exist", READ, _GROUP),
+    on_keys("touch", exists, 2, VERY_MANY, "How many of these keys exist", READ, _GROUP),
     on_key("type", type_, 2, 2, "The type of a value", READ, _GROUP),
-    on_keys("del", del_, 2, ANY_NUMBER, "Delete keys", WRITE, _GROUP),
-    on_keys("unlink", del_, 2, ANY_NUMBER, "Delete keys", WRITE, _GROUP),
+    on_keys("del", del_, 2, VERY_MANY, "Delete keys", WRITE, _GROUP),
+    on_keys("unlink", del_, 2, VERY_MANY, "Delete keys", WRITE, _GROUP),
     _COPY,
     _SORT,
     _SORT_RO,

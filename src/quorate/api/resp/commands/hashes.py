@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_key
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.collections import containing, counting, sampling, scanning
 from quorate.api.resp.options import float_amount, integer_amount
@@ -81,10 +81,10 @@ _hrandfield: Final = sampling(HASH, b"WITHVALUES", replies.optional)
 _hscan: Final = scanning(HASH, replies.optional)
 
 COMMANDS = [
-    on_key("hset", hset, 4, ANY_NUMBER, "Set fields of a hash", WRITE, _GROUP).handled_by(
+    on_key("hset", hset, 4, VERY_MANY, "Set fields of a hash", WRITE, _GROUP).handled_by(
         plain.hset_or(handler_of(hset))
     ),
-    on_key("hmset", hmset, 4, ANY_NUMBER, "Set fields of a hash", WRITE, _GROUP),
+    on_key("hmset", hmset, 4, VERY_MANY, "Set fields of a hash", WRITE, _GROUP),
     on_key("hsetnx", hsetnx, 4, 4, "Set a field of a hash if it does not exist", WRITE, _GROUP),
     on_key("hget", hget, 3, 3, "The value of a field", READ, _GROUP),
     on_key("hmget", hmget, 3, ANY_NUMBER, "The values of several fields", READ, _GROUP),
@@ -94,7 +94,7 @@ COMMANDS = [
     on_key("hlen", counting(HASH), 2, 2, "How many fields a hash has", READ, _GROUP),
     on_key("hexists", containing(HASH), 3, 3, "Whether a hash has a field", READ, _GROUP),
     on_key("hstrlen", hstrlen, 3, 3, "The size of a field's value in bytes", READ, _GROUP),
-    on_key("hdel", hdel, 3, ANY_NUMBER, "Remove fields of a hash", WRITE, _GROUP),
+    on_key("hdel", hdel, 3, VERY_MANY, "Remove fields of a hash", WRITE, _GROUP),
     on_key("hincrby", _add(integer_amount), 4, 4, "Add to the number in a field", WRITE, _GROUP),
     on_key("hincrbyfloat", _add(float_amount), 4, 4, "Add a fraction to the number in a field", WRITE, _GROUP),
     on_key("hrandfield", _hrandfield, 2, ANY_NUMBER, "Random fields of a hash", READ, _GROUP),

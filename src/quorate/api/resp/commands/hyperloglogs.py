@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.data.types import hyperloglogs
 
 _GROUP: Final = "hyperloglog"
@@ -27,7 +27,7 @@ async def pfmerge(call: Call, arguments: list[bytes]) -> bytes:
 
 
 COMMANDS = [
-    on_key("pfadd", pfadd, 2, ANY_NUMBER, "Count elements, each once", WRITE, _GROUP),
+    on_key("pfadd", pfadd, 2, VERY_MANY, "Count elements, each once", WRITE, _GROUP),
     on_keys("pfcount", pfcount, 2, ANY_NUMBER, "About how many elements were counted", READ, _GROUP),
     on_keys("pfmerge", pfmerge, 2, ANY_NUMBER, "Count all elements of other keys, too", WRITE, _GROUP),
 ]

@@ -7,7 +7,7 @@ from typing import Final
 from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.options import INTEGER_MAX, parse_options
 from quorate.base.errors import CallerError
 from quorate.data.types import lists, queues
@@ -130,8 +130,8 @@ async def lmove(call: Call, arguments: list[bytes]) -> bytes:
 
 
 COMMANDS = [
-    on_key("lpush", _push(True, False), 3, ANY_NUMBER, "Add elements in front of a list", WRITE, _GROUP),
-    on_key("rpush", _push(False, False), 3, ANY_NUMBER, "Add elements to the end of a list", WRITE, _GROUP),
+    on_key("lpush", _push(True, False), 3, VERY_MANY, "Add elements in front of a list", WRITE, _GROUP),
+    on_key("rpush", _push(False, False), 3, VERY_MANY, "Add elements to the end of a list", WRITE, _GROUP),
     on_key("lpushx", _push(True, True), 3, ANY_NUMBER, "LPUSH, if there is a list", WRITE, _GROUP),
     on_key("rpushx", _push(False, True), 3, ANY_NUMBER, "RPUSH, if there is a list", WRITE, _GROUP),
     on_key("lpop", _pop(left=True), 2, 3, "Take the first elements of a list", WRITE, _GROUP),

@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.commands.collections import containing, count_of, counting, counting_common, sampling, scanning
 from quorate.data.types import elements, sets
 from quorate.data.types.algebra import Operator
@@ -66,8 +66,8 @@ _ANY: Final = ANY_NUMBER
 _sintercard: Final = counting_common(SET)
 
 COMMANDS = [
-    on_key("sadd", sadd, 3, _ANY, "Add members to a set", WRITE, _GROUP),
-    on_key("srem", srem, 3, _ANY, "Remove members of a set", WRITE, _GROUP),
+    on_key("sadd", sadd, 3, VERY_MANY, "Add members to a set", WRITE, _GROUP),
+    on_key("srem", srem, 3, VERY_MANY, "Remove members of a set", WRITE, _GROUP),
     on_key("smembers", smembers, 2, 2, "All members of a set", READ, _GROUP),
     on_key("scard", counting(SET), 2, 2, "How many members a set has", READ, _GROUP),
     on_key("sismember", containing(SET), 3, 3, "Whether a set has a member", READ, _GROUP),

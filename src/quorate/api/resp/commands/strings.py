@@ -9,7 +9,7 @@ from xxhash import xxh3_64_hexdigest
 from quorate.api.arguments import Convert, integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
+from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
 from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.expiry import expiry_of, invalid_time, ttl_of, ttl_options
 from quorate.api.resp.options import INTEGER_MAX, clauses, flag, float_amount, integer_amount, parse_options
@@ -28,6 +28,9 @@ async def get(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def mget(call: Call, arguments: list[bytes]) -> bytes:
+    if len(arguments) > slices.ITEMS_PER_STEP:
+        found = await strings.get_many(call, await call.many_keys(arguments[1:]))
+        return await long_replies.array(call, found, lambda value: replies.optional(value, call.resp3))
     found = await strings.get_many(call, [call.key(name) for name in arguments[1:]])
     return replies.array([replies.optional(value, call.resp3) for value in found])
 
@@ -180,7 +183,7 @@ def _adding(name: str, sign: int, arguments: int, summary: str) -> Command:
 
 COMMANDS = [
     on_key("get", get, 2, 2, "The value of a key", READ, _GROUP).handled_by(plain.get),
-    on_keys("mget", mget, 2, ANY_NUMBER, "The values of several keys", READ, _GROUP),
+    on_keys("mget", mget, 2, VERY_MANY, "The values of several keys", READ, _GROUP),
     on_key("strlen", strlen, 2, 2, "The size of a value in bytes", READ, _GROUP),
     on_key("getrange", getrange, 4, 4, "A part of a value", READ, _GROUP),
     on_key("substr", getrange, 4, 4, "A part of a value", READ, _GROUP),

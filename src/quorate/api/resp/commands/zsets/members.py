@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.commands.collections import counting, sampling, scanning
 from quorate.api.resp.commands.zsets import scores
 from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
@@ -134,9 +134,9 @@ _zrandmember: Final = sampling(SORTED_SET, b"WITHSCORES", replies.double)
 _zscan: Final = scanning(SORTED_SET, replies.double)
 
 COMMANDS = [
-    on_key("zadd", zadd, 4, _ANY, "Give members of a sorted set a score", WRITE, _GROUP),
+    on_key("zadd", zadd, 4, VERY_MANY, "Give members of a sorted set a score", WRITE, _GROUP),
     on_key("zincrby", zincrby, 4, 4, "Add to a member's score", WRITE, _GROUP),
-    on_key("zrem", zrem, 3, _ANY, "Remove members of a sorted set", WRITE, _GROUP),
+    on_key("zrem", zrem, 3, VERY_MANY, "Remove members of a sorted set", WRITE, _GROUP),
     on_key("zscore", zscore, 3, 3, "The score of a member", READ, _GROUP),
     on_key("zmscore", zmscore, 3, _ANY, "The scores of several members", READ, _GROUP),
     on_key("zcard", counting(SORTED_SET), 2, 2, "How many members a sorted set has", READ, _GROUP),
