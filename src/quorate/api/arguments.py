@@ -32,7 +32,8 @@ def integer(text: bytes, name: str, least: int, most: int, wording: str = NOT_AN
     end = len(text)
     begin = 1 if end and text[0] == _MINUS else 0
     number = decimal_in(text, begin, end)
-    if end - begin == INTEGER_DIGITS_MAX and text[begin:].isdigit():  # One digit more than `decimal_in` takes.
+    # A 64-bit integer can have one digit more than `decimal_in` parses.
+    if end - begin == INTEGER_DIGITS_MAX and text[begin:].isdigit():
         number = int(text[begin:])
     if number < 0:
         raise _error(wording, f"{name} must be an integer; got '{text[:32].decode('latin-1')}'")

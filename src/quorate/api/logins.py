@@ -148,7 +148,8 @@ class Logins:
         return login if login.account is EVERYTHING else self.login_with(name, login.salt)
 
     def rights_of(self, login: Login | None) -> Account:
-        """The current rights of an earlier login: none if it is no longer valid."""
+        """Return the current rights of an earlier login, or an account without rights if the login is no longer
+        valid."""
         if login is None:
             return NOTHING
         renewed = self.renewed(login)

@@ -33,7 +33,7 @@ def needs_no_conflicts(bucket: bytes, feature: str) -> CallerError:
     )
 
 
-def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str = "conditions need", *_: str) -> None:
+def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str = "conditions need") -> None:
     """Raise `CallerError` unless all keys are in `conflicts=none` buckets, or `Failed` if this node is not serving."""
     for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
         if not store.bucket_properties(bucket).serialised:

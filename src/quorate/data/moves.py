@@ -169,7 +169,8 @@ async def _remove(session: Session, source: Key, read: GetResult | Elements) -> 
             raise
         return
     if session.is_register(source) and not all(result.outcomes):
-        raise Failed(_RACED)  # The new value may have been computed from the one that was copied.
+        # The source has changed, and its new value may have been computed from the one that was copied.
+        raise Failed(_RACED)
 
 
 async def remove_large(

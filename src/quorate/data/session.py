@@ -130,7 +130,7 @@ class Session:
 
     def fork(self, workspace: Workspace | None = None) -> Self:
         """Copy this session for a step with a separate outcome, optionally inside a transaction's `workspace`."""
-        session = object.__new__(type(self))  # `copy.copy` takes ten times as long.
+        session = object.__new__(type(self))  # Copy by hand, because `copy.copy` takes ten times as long.
         session.__dict__.update(self.__dict__)
         session.has_written, session.progress = False, ""
         if workspace is not None:
@@ -184,7 +184,7 @@ class Session:
 
     async def put(self, request: PutRequest) -> PutResult:
         require(self.account, Need.WRITE, request.bucket)
-        if writes_stream(request.changes):  # Copies and imports write streams too.
+        if writes_stream(request.changes):  # Check here, because copies and imports write streams too.
             require_streams(self.database.store, [(request.bucket, request.key)])
         if self.workspace is not None and request.changes and not self.in_script:
             for _ in self.workspace.preparing(request):

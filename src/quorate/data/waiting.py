@@ -54,7 +54,7 @@ class Waiter(Protocol):
 
 
 class Lines:
-    """All lines of one node."""
+    """All lines of blocked clients on one node, by their key and by what they wait for."""
 
     def __init__(self, store: KeyStore, scheduler: Scheduler) -> None:
         self.store = store

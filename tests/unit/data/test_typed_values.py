@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import REGISTERS, registers_of
+from quorate.base.steps import finished
 from quorate.client.wire.collection_commands import MapCommands
-from quorate.data.typed.typed_values import MEDIA_TYPES, siblings_of, typed_put
+from quorate.data.typed.typed_values import MEDIA_TYPES, as_typed_put, siblings_of
 from quorate.dynamo.quorum.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import ASSIGN, CLEAR, Change
@@ -33,7 +34,7 @@ def result_of(kind: bytes, found: dict[bytes, Any]) -> GetResult:
 
 
 def put_of(media_type: str, value: bytes, ttl_ms: int = -1) -> PutRequest:
-    return typed_put(PutRequest(b"b", b"k", value, media_type, ttl_ms=ttl_ms), 1_000, serialised=True)
+    return finished(as_typed_put(PutRequest(b"b", b"k", value, media_type, ttl_ms=ttl_ms), 1_000, serialised=True))
 
 
 @examples(30)
@@ -137,4 +138,4 @@ def test_the_json_of_a_hash_is_for_people() -> None:
 def test_a_list_needs_a_bucket_without_conflicts() -> None:
     request = PutRequest(b"b", b"k", b"[]", "application/vnd.quorate.list+json")
     with pytest.raises(CallerError, match="lists need a conflicts=none bucket"):
-        typed_put(request, 1_000, serialised=False)
+        finished(as_typed_put(request, 1_000, serialised=False))

@@ -120,7 +120,7 @@ class BlockedClient:
         connection = self._connection
         if self._pop is not None or self._call.pending not in connection.blocked:
             return
-        # An element must not wait in this node's memory behind a reply that may take any time.
+        # Pop only if this reply is next, or the element could wait in memory behind a blocked command.
         ready = next(iter(connection.blocked)) is self._call.pending and not connection.writing_paused
         if (self._waited or not ready) and not self._may_take():
             self._finish(self._refusal)

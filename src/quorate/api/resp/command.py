@@ -46,6 +46,14 @@ _MEMBERS: Final = {
 """For each command that changes single members: its kind in the key order, and the arguments that name the members."""
 
 
+def _kind_of(name: str, flags: tuple[str, ...]) -> tuple[int, slice]:
+    if "readonly" in flags or "pubsub" in flags:
+        return READS, slice(0)
+    if "write" not in flags:
+        return NO_KEYS, slice(0)
+    return _MEMBERS.get(name, (SETS if name == "set" else CHANGES, slice(0)))
+
+
 class Command:
     __slots__ = (
         "arguments_max",
@@ -109,16 +117,8 @@ class Command:
         """Extracts the keys if they have no fixed positions, as in XREAD."""
         self.target_database: Callable[[list[bytes]], int | None] | None = None
         """Extracts the database of the last key if the arguments name one, as in COPY."""
-        self.kind = NO_KEYS
-        """Determines which commands on the same key may run concurrently with this one."""
-        self.members = slice(0)
-        """The arguments that name the members that the command changes."""
-        if "readonly" in flags or "pubsub" in flags:
-            self.kind = READS
-        elif "write" in flags:
-            self.kind = SETS if name == "set" else CHANGES
-            if name in _MEMBERS:
-                self.kind, self.members = _MEMBERS[name]
+        self.kind, self.members = _kind_of(name, flags)
+        """Which commands on the same key may run concurrently, and the arguments that name the members to change."""
 
     @property
     def arity(self) -> int:

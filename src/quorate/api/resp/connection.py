@@ -83,13 +83,15 @@ class RespConnection(Client):
         self.failed_logins = 0
         self.resp3 = False
         self.database = 0  # The number chosen with SELECT.
-        self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None  # See `after_earlier_commands`.
+        # A reply that waits for all earlier commands.
+        self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None
         self.client_release, self._former_names = server.presumed_release, server.first_release_names
         self.name, self.address = b"", ""
         self.library: dict[bytes, str] = {}  # The fields of CLIENT SETINFO.
         self.muting: replies.Muting | None = None  # Set by the first CLIENT REPLY.
         self.blocked: dict[PendingReply, Blocked] = {}  # Blocking commands without a reply, oldest first.
-        self.deferred: dict[PendingReply, Callable[[None], None]] = {}  # See `when_next`.
+        # Callbacks that wait until a reply is the next to be sent.
+        self.deferred: dict[PendingReply, Callable[[None], None]] = {}
         self.unordered = False  # True if the client has turned off the ordering of commands on the same key.
         self.waited_ms = 0  # How long the command that is starting has waited for earlier ones.
         self.moved_up_ms = 0.0  # When a waiting command was last started.
@@ -100,7 +102,7 @@ class RespConnection(Client):
         self._transport: asyncio.Transport | None = None
         self._closing = False
         self._input_ended = False  # The client has half-closed the connection, or this node has aborted it.
-        self._timed_out = False  # See `has_timed_out`.
+        self._timed_out = False  # True once the client is known to have given up waiting.
         self._reading_paused = False  # Parsing is paused. So is the socket, unless a command is blocked.
         self._socket_paused = False
         self._read_ahead = bytearray()  # Bytes that have arrived while reading was paused.
@@ -325,7 +327,7 @@ class RespConnection(Client):
 
     @property
     def backlogged(self) -> bool:
-        """True if the connection cannot read further ahead of a blocked pop."""
+        """True if the buffer for input behind a blocked command is full."""
         return len(self._read_ahead) >= min(limits.BLOCKED_INPUT_BYTES_MAX, self.server.memory.share_bytes)
 
     @property

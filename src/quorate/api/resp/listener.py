@@ -118,12 +118,13 @@ class RespListener:
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has disconnected.
         self.compactions: Compactions | None = None  # None if the store is in memory.
         self.settings: Callable[[], Mapping[str, str]] = dict  # Returns the settings that CONFIG SET can change.
-        self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None  # Raises `CallerError`.
+        # Applies CONFIG SET. Raises `CallerError`.
+        self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None
         self.scheduler = scheduler
         self.command_log = CommandLog()
         self.counts_at_reset: dict[str, float] = {}  # INFO subtracts these after CONFIG RESETSTAT.
         self.key_counts = KeyCounts(store, clock, scheduler)
-        self.activity: Activity | None = None  # None in tests, as is `measures`.
+        self.activity: Activity | None = None  # The sources of KV.TOP and INFO. Both are None in tests.
         self.measures: Measures | None = None
         self.connections_made = self.commands_per_s = self._commands_before = 0
         self._flush_due: list[Client] = []

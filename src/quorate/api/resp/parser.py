@@ -303,7 +303,7 @@ class RequestParser:
                 f"Protocol error: invalid bulk length: a command has at most {self.bytes_max} bytes here"
             )
         arguments = self._arguments
-        # The limit for values may be below that for contexts.
+        # A context is always allowed, because the limit for values may be lower than the size of one.
         if size <= CONTEXT_TOKEN_BYTES_MAX or (arguments and arguments[0].upper() == _TAKES_RECORDS):
             return -1
         self._refusal = ValueTooLarge(f"a value has at most {self.value_bytes_max} bytes; this one has {size}")

@@ -53,7 +53,7 @@ def _transacting(arguments: list[bytes]) -> Need | list[Buckets]:
     try:
         clauses = transact_clauses(arguments)
     except CallerError:
-        return Need.NOTHING  # The handler refuses it with the same error.
+        return Need.NOTHING  # The handler refuses a malformed command before it does anything.
     return [(Need.READ if verb == b"IF" else Need.WRITE, [split_name(name)[0]]) for verb, name, _ in clauses]
 
 
@@ -95,7 +95,8 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     **dict.fromkeys(("dbsize", "randomkey", "flushdb", "flushall"), Need.NOTHING),
     # Reports for operators.
     **dict.fromkeys(("kv.status", "kv.staleness", "kv.transfers", "kv.members", "kv.users"), Need.ADMIN),
-    **dict.fromkeys(("slowlog", "kv.top"), Need.ADMIN),  # They show the keys and values of all users.
+    # SLOWLOG and KV.TOP show the keys and values of all users, so they need an admin.
+    **dict.fromkeys(("slowlog", "kv.top"), Need.ADMIN),
     # Operators' actions.
     **dict.fromkeys(("kv.plan", "kv.commit", "kv.abort", "kv.force", "kv.user"), Need.ACTION),
     "config": _second({b"SET": Need.ACTION, b"RESETSTAT": Need.ACTION}, Need.ADMIN),

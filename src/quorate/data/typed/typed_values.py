@@ -125,11 +125,6 @@ def fits(value: bytes, value_bytes_max: int) -> bool:
         return False
 
 
-def typed_put(request: PutRequest, now_ms: int, serialised: bool) -> PutRequest:
-    """Run `as_typed_put` without pauses."""
-    return finished(as_typed_put(request, now_ms, serialised))
-
-
 def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[PutRequest]:
     """Convert the typed value in `request` to a put that replaces the whole key. Raises `CallerError`.
 

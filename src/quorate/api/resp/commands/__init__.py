@@ -21,65 +21,18 @@ from quorate.api.resp.commands import (
     info,
     introspection,
     lists,
+    native,
     pubsub,
     scripts,
     sets,
     streams,
     strings,
     transactions,
+    zsets,
 )
-from quorate.api.resp.commands.native import (
-    admin,
-    backup,
-    bucket_epochs,
-    indexes,
-    kv,
-    member_changes,
-    parts,
-    ranges,
-    snapshots,
-    transact,
-    users,
-)
-from quorate.api.resp.commands.zsets import algebra, geo, members
-from quorate.api.resp.commands.zsets import ranges as sorted_ranges
 
-_MODULES = (
-    kv,
-    parts,
-    snapshots,
-    transact,
-    strings,
-    bitmaps,
-    hashes,
-    sets,
-    members,
-    sorted_ranges,
-    algebra,
-    geo,
-    lists,
-    blocking,
-    streams,
-    hyperloglogs,
-    expiry,
-    generic,
-    all_keys,
-    ranges,
-    indexes,
-    admin,
-    bucket_epochs,
-    backup,
-    member_changes,
-    clients,
-    cluster,
-    connection,
-    transactions,
-    scripts,
-    pubsub,
-    introspection,
-    info,
-    users,
-)
+_ON_DATA = (strings, bitmaps, hashes, sets, zsets, lists, blocking, streams, hyperloglogs, expiry, generic, all_keys)
+_MODULES = (native, *_ON_DATA, clients, cluster, connection, transactions, scripts, pubsub, introspection, info)
 
 
 def _table(commands: list[Command]) -> dict[bytes, Command]:

@@ -63,7 +63,7 @@ def _database_of_copy(arguments: list[bytes]) -> int | None:
     try:
         return parse_options(arguments, 3, _COPY_OPTIONS).get(b"DB")
     except CallerError:
-        return None  # The handler refuses it with the same error.
+        return None  # The handler refuses invalid options before it touches a key.
 
 
 async def rename(call: Call, arguments: list[bytes]) -> bytes:

@@ -60,7 +60,7 @@ class _Runs:
         scripts, workspace = call.connection.server.scripts, call.workspace
         assert workspace is not None, "a script is a transaction"
         clock, long_steps = call.database.clock, call.database.long_steps
-        if long_steps.is_spent:  # The limit on each script does not bound a pipeline of them.
+        if long_steps.is_spent:  # Each script's time is limited, but a pipeline of scripts must yield too.
             await long_steps.wait()
         lookahead, began_ms = Lookahead(workspace, self._misses), clock.monotonic_ms()
         try:

@@ -1,4 +1,4 @@
-"""Refuses or rewrites the scripts that Lua 5.1 cannot compile or run safely, in linear time."""
+"""Refuses or rewrites scripts that would crash Lua 5.1, or take it quadratic time to compile."""
 
 from __future__ import annotations
 

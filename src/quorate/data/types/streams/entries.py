@@ -22,7 +22,7 @@ class NewId(NamedTuple):
 
 
 class Trim(NamedTuple):
-    """Keep the last `length` entries, or else those from `first` on."""
+    """The options of a trim: keep the last `length` entries, or else those from the id `first` on."""
 
     length: int | None
     first: Id

@@ -193,7 +193,7 @@ def kv_compact(connection: RespConnection, arguments: list[bytes]) -> None:
     action, compactions = arguments[1].upper(), connection.server.compactions
     if action not in (b"START", b"STATUS"):
         raise CallerError("KV.COMPACT takes START or STATUS")
-    if compactions is None:  # The store is in memory.
+    if compactions is None:  # A store in memory has nothing to compact.
         connection.pending_reply().tell(Admin({"state": "done", "bytes_before": 0, "bytes": 0}))
         return
     if action == b"START":
