@@ -35,10 +35,8 @@ class Placement:
         "neighbours",
         "other_read_replicas",
         "other_write_replicas",
-        "others",
         "partners",
         "read_replicas",
-        "replicas",
         "sides",
         "spans_regions",
         "stores",
@@ -48,13 +46,13 @@ class Placement:
     def __init__(
         self, self_number: int, read_replicas: Replicas, write_replicas: Replicas, fallbacks: Replicas
     ) -> None:
-        self.read_replicas = self.replicas = read_replicas
+        self.read_replicas = read_replicas
         """The replicas that answer reads and coordinate requests, in order of preference."""
         self.write_replicas = write_replicas
         """The replicas that receive writes: `read_replicas`, followed by those of the other side during a change."""
         self.fallbacks = fallbacks
         """The other members, in the order in which they stand in for an unreachable replica."""
-        self.other_read_replicas = self.others = tuple([number for number in read_replicas if number != self_number])
+        self.other_read_replicas = tuple([number for number in read_replicas if number != self_number])
         self.other_write_replicas = tuple([number for number in write_replicas if number != self_number])
         self.coordinates = self_number in read_replicas
         """True if this node coordinates requests for the partition. Otherwise it forwards them."""

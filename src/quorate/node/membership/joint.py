@@ -48,12 +48,12 @@ Lists = PreferenceLists | ListsTogether
 class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     """The members that serve one partition, for one scheme and ring version, as seen from one region."""
 
-    replicas: tuple[int, ...]
+    read_replicas: tuple[int, ...]
     """The replicas that are read, in order of preference."""
     sides: tuple[tuple[int, ...], ...]
     """The replicas before and after the plan, or a single side if they are the same. A write needs W of each."""
     write_replicas: tuple[int, ...]
-    """The replicas that are written: `replicas`, followed by those of the other side."""
+    """The replicas that are written: `read_replicas`, followed by those of the other side."""
     fallbacks: tuple[int, ...]
     """All other members of the region, in their order as fallbacks. Joining and leaving members come last."""
     far: tuple[tuple[int, ...], ...] = ()

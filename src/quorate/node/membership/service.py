@@ -11,7 +11,6 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.net.dispatch import Handler, ignoring_age
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.buckets.conversion import Conversion
 from quorate.node.buckets.epoch_changes import BucketEpochChanges
@@ -34,7 +33,6 @@ from quorate.node.membership.view import NodeView
 from quorate.node.peers.peers import NodePeers
 from quorate.node.storage import NodeStorage
 from quorate.node.transactions.emptied_check import EmptiedCheck
-from quorate.node.transactions.messages import TracesAsk, TracesReply
 from quorate.node.transactions.trace_survey import TraceSurvey
 from quorate.node.users.changes import UserChanges
 
@@ -111,6 +109,7 @@ class RingService:
         rings.on_adopted, rings.on_connection = self._on_ring, self._emptied.on_connected
         register_paxos(peers.dispatch, rings, decisions, self._recovery)
         answer_reachable_asks(peers)
+        peers.dispatch.register(gossip.handlers())
 
     def start(self) -> None:
         self._emptied.start()
@@ -154,10 +153,6 @@ class RingService:
         since_ms = self._ports.clock.wall_ms() - self._ports.options.grace_ms
         removed_lately = any(gone.owes_since_ms > since_ms for gone in self._view.ring.departed)
         return removed_lately or any(self._ports.transport.connected(number) for number in self._guests)
-
-    def handlers(self, on_reply: Handler) -> dict[type, Handler]:
-        """Return the handlers of the messages that the parts do not register themselves."""
-        return {**self.gossip.handlers(), TracesAsk: ignoring_age(self._survey.on_ask), TracesReply: on_reply}
 
     def _on_ring(self) -> None:
         """Tell all parts that the node has switched to a newer ring."""

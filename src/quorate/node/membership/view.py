@@ -193,7 +193,7 @@ def _begin_conversion(view: BucketView, quorum: Quorum) -> None:
 
 def place(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -> Placement:
     """Return the placement `joint` as the member `self_number` sees it. `regions` is `NodeView.region_of`."""
-    placement = Placement(self_number, joint.replicas, joint.write_replicas, joint.fallbacks)
+    placement = Placement(self_number, joint.read_replicas, joint.write_replicas, joint.fallbacks)
     placement.sides = joint.sides if joint.changing else ()
     placement.stores = joint.stores(self_number)
     placement.all_replicas, placement.far = joint.all_replicas, joint.far
@@ -201,7 +201,7 @@ def place(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -
     if not regions:
         return placement
     own = regions.get(self_number)
-    read_regions = {regions.get(number) for number in joint.replicas}
+    read_regions = {regions.get(number) for number in joint.read_replicas}
     placement.spans_regions = len(read_regions) > 1
     placement.hands_over = joint.changing and len({regions.get(number) for number in joint.write_replicas}) > 1
     # While the partition moves here from another region, no local node knows what a write would replace.

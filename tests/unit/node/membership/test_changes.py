@@ -109,7 +109,7 @@ def test_another_zone_moves_replicas_and_no_tokens() -> None:
     assert ring.owners == cluster.ring.owners
     zones = {member.number: member.zone for member in ring.members}
     view = cluster.nodes[1].view
-    assert all(len({zones[number] for number in found.replicas}) == 3 for found in view.bucket(b"b").placements)
+    assert all(len({zones[number] for number in found.read_replicas}) == 3 for found in view.bucket(b"b").placements)
 
 
 def test_a_host_that_leaves_too_few_is_refused() -> None:

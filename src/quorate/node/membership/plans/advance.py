@@ -70,7 +70,7 @@ from quorate.node.membership.joint import Change, JointPlacements
 class Waiting(msgspec.Struct, frozen=True):
     """What the next stage of a plan is waiting for, as `quorate transfers` shows it."""
 
-    what: Literal["connection", "filling", "confirmation", "remedy"]
+    what: Literal["connection", "bootstrap", "confirmation", "remedy"]
     members: tuple[int, ...]
     """The members that are waited for. For a confirmation, `missing` of them can be enough; otherwise all are
     needed."""
@@ -88,7 +88,7 @@ class Waiting(msgspec.Struct, frozen=True):
             return f"{who} started with empty disks, and transactions could be half-applied. See `quorate status`"
         waiting = "1 partition waits" if self.partitions == 1 else f"{self.partitions} partitions wait"
         several = self.missing > 1
-        if self.what == "filling":
+        if self.what == "bootstrap":
             return f"{waiting} until {who} {'hold' if several else 'holds'} all that the replicas before hold"
         any_of = "" if self.missing == len(self.members) else f"{self.missing} of "
         return f"{waiting} until {any_of}{who} {'confirm' if several else 'confirms'} the ring"
@@ -126,7 +126,7 @@ def may_advance(
         unfilled.update(dict.fromkeys(missing, True))
         partitions += count if missing else 0
     if unfilled:
-        return Waiting("filling", tuple(sorted(unfilled)), len(unfilled), partitions)
+        return Waiting("bootstrap", tuple(sorted(unfilled)), len(unfilled), partitions)
     return _unconfirmed(placements, confirmed, quorums)
 
 

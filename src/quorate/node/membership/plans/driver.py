@@ -185,7 +185,7 @@ class PlanDriver:
         if waiting is None and self._view.converting is not None and joint.transition is not None:
             walking = tuple(number for number in self._view.names if filled.get(number) != joint.transition.began)
             if walking:
-                return Waiting("filling", walking, len(walking), self._view.ring.partitions)
+                return Waiting("bootstrap", walking, len(walking), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
             return readers_away(joint, down, quorums)
         return waiting

@@ -112,8 +112,8 @@ def _may_lose_writes(view: JointPlacements, quorum: Quorum, strict: bool, stoppe
     """True if the `stopped` members alone could have acknowledged a write in this view's region."""
     ring, scheme = view.ring, quorum.scheme
     if strict:
-        groups = [view.of(partition, scheme).replicas for partition in range(ring.partitions)]
+        groups = [view.of(partition, scheme).read_replicas for partition in range(ring.partitions)]
     else:  # Any member of the region can be a fallback.
-        members = members_by_region(ring.members)[region_of(ring, view.of(0, scheme).replicas[0])]
+        members = members_by_region(ring.members)[region_of(ring, view.of(0, scheme).read_replicas[0])]
         groups = [tuple(member.number for member in members)]
     return any(len(stopped.intersection(group)) >= min(quorum.w, len(group)) for group in groups)

@@ -394,15 +394,6 @@ class Reconfiguration:
             **({"consequences": regional} if regional else {}),
         }
 
-    def transfers(self, reply: Reply) -> None:
-        self._progress.transfers(reply)
-
-    def members(self, reply: Reply) -> None:
-        self._progress.members(reply)
-
-    def report(self) -> dict[str, Any]:
-        return self._progress.report()
-
 
 def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
     """Return `begun` with the `remedy` applied. Raises `CallerError` if transactions could still remain

@@ -77,7 +77,7 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
                 (_most_on_one_host(found, scheme, host_of), region)
                 for found, region in zip(seen, regions, strict=True)
                 # Skip the regions that use another region's replicas.
-                if region_of[found.of(0, scheme).replicas[0]] == region
+                if region_of[found.of(0, scheme).read_replicas[0]] == region
             )
         crowd, region = crowds[scheme]
         now = quorum.before if placements.reads_before else quorum.after
@@ -96,7 +96,7 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
 
 def _most_on_one_host(placements: JointPlacements, scheme: Scheme, host_of: dict[int, str]) -> int:
     """Return the largest number of one partition's read replicas that share a host."""
-    placed = {placements.of(partition, scheme).replicas: True for partition in range(placements.ring.partitions)}
+    placed = {placements.of(partition, scheme).read_replicas: True for partition in range(placements.ring.partitions)}
     return max(max(Counter(host_of[number] for number in replicas).values()) for replicas in placed)
 
 

@@ -254,8 +254,8 @@ def test_what_is_waited_for_is_said() -> None:
 @pytest.mark.parametrize(
     ("waiting", "text"),
     [
-        (Waiting("filling", (3,), 1, 7), "7 partitions wait until n3 holds all that the replicas before hold"),
-        (Waiting("filling", (3, 5), 2, 7), "7 partitions wait until n3, n5 hold all that the replicas before hold"),
+        (Waiting("bootstrap", (3,), 1, 7), "7 partitions wait until n3 holds all that the replicas before hold"),
+        (Waiting("bootstrap", (3, 5), 2, 7), "7 partitions wait until n3, n5 hold all that the replicas before hold"),
         (Waiting("confirmation", (3,), 1, 7), "7 partitions wait until n3 confirms the ring"),
         (Waiting("confirmation", (3, 5), 2, 1), "1 partition waits until n3, n5 confirm the ring"),
         (Waiting("confirmation", (3, 4, 5), 2, 7), "7 partitions wait until 2 of n3, n4, n5 confirm the ring"),
@@ -408,9 +408,9 @@ def test_lists_are_full_at_every_step_of_a_join_and_nobody_coordinates_unfilled(
         placements = JointPlacements(stage)
         for partition in range(16):
             placed = placements.of(partition, 3)
-            assert len(placed.replicas) == 3
+            assert len(placed.read_replicas) == 3
             if stage is reading_old:
-                assert 4 not in placed.replicas
+                assert 4 not in placed.read_replicas
                 assert placed.stores(4) == placed.changing
                 assert placed.changing or 4 in placed.fallbacks
 
