@@ -51,7 +51,7 @@ class CountedCluster(SmallCluster):
         self.rng = random.Random(seed)
         self._bucket = view = self.bucket_view()
         self._place = self.nodes[1].coordinator.place
-        self.replicas_of = [placement.replicas for placement in view.placements]
+        self.replicas_of = [placement.read_replicas for placement in view.placements]
         self._turns = [self.rng.randrange(view.n) for _ in range(partitions)]
         self.coordinated.clear()
         self.replica_work.clear()

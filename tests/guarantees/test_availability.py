@@ -385,9 +385,9 @@ class Busy(MembershipCluster):
             placements = view.bucket(b"b").placements
             assert len(placements) == self.ring.partitions
             for placement in placements:
-                for side in (placement.replicas, *placement.sides):
+                for side in (placement.read_replicas, *placement.sides):
                     assert len(set(side)) == len(side) == 3, (number, view.version, side)
-                assert set(placement.replicas) <= set(placement.write_replicas)
+                assert set(placement.read_replicas) <= set(placement.write_replicas)
                 awaited = view.ring.transition.joining if view.joint.connecting and view.ring.transition else []
                 assert sorted((*placement.write_replicas, *placement.fallbacks, *awaited)) == sorted(view.names)
 

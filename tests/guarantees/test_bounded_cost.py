@@ -83,8 +83,8 @@ def test_a_page_that_cannot_go_on_gives_what_it_has() -> None:
         cluster.put(1, b"k%d" % index, b"v")
     cluster.world.run(100)
     placements = cluster.nodes[1].view.bucket(b"b").placements
-    first = placements[0].replicas
-    for member in next(found.replicas for found in placements if not set(found.replicas) & set(first)):
+    first = placements[0].read_replicas
+    for member in next(found.read_replicas for found in placements if not set(found.read_replicas) & set(first)):
         cluster.kill(member)
     page = listed(cluster, first[0], "")
     assert isinstance(page, KeysPage) and page.keys and page.cursor

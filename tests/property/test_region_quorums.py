@@ -90,10 +90,10 @@ def sides_of(metadata: ClusterMetadata, bucket: bytes) -> list[Sides]:
     result = []
     for partition in range(PARTITIONS):
         placed = [view.of(partition, quorum.scheme) for view in views]
-        seen = {(frozenset(one.replicas), *map(frozenset, one.sides)) for one in placed}
+        seen = {(frozenset(one.read_replicas), *map(frozenset, one.sides)) for one in placed}
         assert len(seen) == 1, "all regions ask the same replicas"
         assert len({one.all_replicas[0] for one in placed}) == 1, "one member collects tombstones"
-        replicas = len(placed[0].replicas)
+        replicas = len(placed[0].read_replicas)
         assert read.r + majority(replicas) > replicas, "a read meets every write"
         assert not read.regions & TOGETHER or read.r <= replicas
         assert not any(set(one.copies) & set(one.write_replicas) for one in placed), "copies do not vote"
@@ -110,7 +110,7 @@ def check_step(what: str, before: ClusterMetadata, after: ClusterMetadata, bucke
     reads_move = what == "advance" and transition is not None and transition.stage == Stage.READ_OLD
     unfilled: set[int] = set()
     if reads_move and (waiting := may_advance(JointPlacements(before.ring), {}, {}, quorums(before))):
-        unfilled = set(waiting.members) if waiting.what == "filling" else set()
+        unfilled = set(waiting.members) if waiting.what == "bootstrap" else set()
     for was, now in zip(old, new, strict=True):
         if reads_move:
             assert set(was) == set(now), "writes need both sides while reads move"

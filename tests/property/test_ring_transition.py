@@ -319,11 +319,11 @@ def test_placements_of_every_stage(seed: int) -> None:
             for partition in range(ring.partitions):
                 placed = placements.of(partition, n)
                 replicas = [lists.of(partition, n).replicas for lists in by_hand]
-                assert placed.replicas == replicas[sides.index(read)] and placed.replicas
+                assert placed.read_replicas == replicas[sides.index(read)] and placed.read_replicas
                 assert set(placed.write_replicas) == {number for side in replicas for number in side}
                 assert sorted([*placed.write_replicas, *placed.fallbacks]) == sorted(hosts)
                 assert placed.changing == (len({frozenset(side) for side in replicas}) > 1)
-                assert placed.sides == (tuple(replicas) if placed.changing else (placed.replicas,))
+                assert placed.sides == (tuple(replicas) if placed.changing else (placed.read_replicas,))
                 for side, members in zip(replicas, [made.members for made in sides], strict=True):
                     possible = min(n, len({one.host for one in members}))
                     assert len({hosts[number] for number in side}) >= possible

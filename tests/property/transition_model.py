@@ -247,7 +247,7 @@ class Model:
         return all((side & accepted).bit_count() >= w for side, w in self.sides[version])
 
     def _readers(self, placed: JointPlacement) -> list[int]:
-        return list(placed.write_replicas if self.mistakes.read_either else placed.replicas)
+        return list(placed.write_replicas if self.mistakes.read_either else placed.read_replicas)
 
     def _sides(self, version: int) -> list[tuple[int, int]]:
         """(a side, how many of it must acknowledge) for each that counts."""

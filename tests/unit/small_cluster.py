@@ -353,7 +353,7 @@ class SmallCluster:
     def preference_list(self, key: bytes) -> tuple[list[int], list[int]]:
         """(homes, fallbacks) of a key of bucket b."""
         placement = next(iter(self.nodes.values())).coordinator.place(self.bucket_view(), b"b", key)[1]
-        return list(placement.replicas), list(placement.fallbacks)
+        return list(placement.read_replicas), list(placement.fallbacks)
 
     def bucket_view(self) -> BucketView:
         return next(iter(self.nodes.values())).view.bucket(b"b")

@@ -383,10 +383,10 @@ class Node:
         self.ring_service.reconfiguration.preview_force(lost, reply, remedy)
 
     def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self.ring_service.reconfiguration.transfers(reply)
+        self.ring_service.progress.transfers(reply)
 
     def members(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self.ring_service.reconfiguration.members(reply)
+        self.ring_service.progress.members(reply)
 
     def ring(self) -> StagedRing:
         return self.view.ring
@@ -494,7 +494,7 @@ class Node:
             self.coordinator,
             self.anti_entropy.report,
             self.sweep.report,
-            ring_service.reconfiguration.report,
+            ring_service.progress.report,
             ring_service.out_of_touch,
             self.readiness.lacking,
         )
@@ -556,7 +556,6 @@ class Node:
             ForwardGet: forwarded,
             ForwardPut: forwarded,
             ForwardExpiry: forwarded,
-            **self.ring_service.handlers(on_reply),
             ForwardReply: on_reply,
             ScanReply: on_reply,
         }

@@ -137,17 +137,17 @@ class Path(Coordinator):
         return bool(request.value) or is_ordinary(request.step)
 
     def _new_forward(self, put: Put) -> ForwardOperation:
-        return RetryingForward(self.node, put, self.peers.in_order(put.placement.others))
+        return RetryingForward(self.node, put, self.peers.in_order(put.placement.other_read_replicas))
 
     def _refusal_as_fallback(self, put: Put) -> Failure | None:
         placement, view = put.placement, self.node.view
         if view.is_member and not placement.may_act_as_fallback and not self._is_read_only_for(put):
             own = view.region or ""
-            regions = dict.fromkeys([view.region_of.get(number, own) for number in placement.replicas])
+            regions = dict.fromkeys([view.region_of.get(number, own) for number in placement.read_replicas])
             if own not in regions:
                 names = " and ".join(map(shown_region, regions))
                 why = f"this key is stored in {names}, and no replica there can be reached"
-                return self.peers.failure("unavailable", why, list(placement.replicas))
+                return self.peers.failure("unavailable", why, list(placement.read_replicas))
         refusal = super()._refusal_as_fallback(put)
         if refusal is None and not put.bucket.serialised and self.live_buckets.has_ended(put.request.bucket):
             return Failure("unavailable", RETIRED)

@@ -177,7 +177,7 @@ class ExtendedReplica(Replica):
         missing = self._storage.pages.lacking(message.key, message.body)
         if missing is None:
             return False
-        reached = sum([self._node.peers.usable(one) for one in self._view.placement_of(message.key).replicas])
+        reached = sum([self._node.peers.usable(one) for one in self._view.placement_of(message.key).read_replicas])
         is_needed = reached < self._view.bucket_of(message.key).w
         if paged_bytes(record) > (self._storage.hints.bytes_max if is_needed else ELEMENTS_BYTES_MAX):
             raise Overloaded("the collection is too large for a hint at a fallback", 1_000)

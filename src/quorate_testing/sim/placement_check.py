@@ -27,7 +27,7 @@ def check_placement(ring: StagedRing, n: int) -> list[Violation]:
             continue
         placements = JointPlacements(ring, region)
         for partition in range(len(ring.owners)):
-            replicas = placements.of(partition, n).replicas
+            replicas = placements.of(partition, n).read_replicas
             if len({hosts[number] for number in replicas}) < n:
                 message = f"partition {partition} is on {replicas}, of which some share a host ({ring.version})"
                 violations.append(Violation("P", message))

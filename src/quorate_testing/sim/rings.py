@@ -141,7 +141,7 @@ class Rings:
 
     def replicas(self, stored_key: bytes, region: str = "") -> tuple[int, ...]:
         """Who is read, by the newest ring, where clients of `region` use a key."""
-        return self.newest.placement(stored_key, region).replicas
+        return self.newest.placement(stored_key, region).read_replicas
 
     def write_replicas(self, stored_key: bytes) -> tuple[int, ...]:
         """Who keeps a key, in all regions, by the newest ring."""

@@ -229,7 +229,7 @@ class Workload:
         if asked is None or not self.cluster.layout.regions:
             return ""
         partition, bucket, _ = split_storage_key(stored_key)
-        replicas = asked.view.bucket(bucket).placements[partition].replicas
+        replicas = asked.view.bucket(bucket).placements[partition].read_replicas
         return self.cluster.machines[replicas[0]].own.region
 
     def written_in(self, node: int, entry: WriteEntry, clock: VersionVector, repeated: bool) -> str:

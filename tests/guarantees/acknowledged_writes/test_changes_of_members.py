@@ -52,7 +52,7 @@ def copies(cluster: HoldingCluster, key: bytes) -> int:
     """How many replicas that the key has after the plan hold the new value."""
     view = cluster.nodes[1].view
     assert view.ring.transition is None
-    replicas = cluster.nodes[1].coordinator.place(view.bucket(b"b"), b"b", key)[1].replicas
+    replicas = cluster.nodes[1].coordinator.place(view.bucket(b"b"), b"b", key)[1].read_replicas
     return sum(b"new-" + key in values_at(cluster, number).get(key, []) for number in replicas)
 
 
@@ -63,7 +63,7 @@ class Puts:
         self.answers: dict[bytes, Any] = {}
         view = cluster.nodes[1].view
         for key in KEYS:
-            replicas = cluster.nodes[1].coordinator.place(view.bucket(b"b"), b"b", key)[1].replicas
+            replicas = cluster.nodes[1].coordinator.place(view.bucket(b"b"), b"b", key)[1].read_replicas
             request = PutRequest(b"b", key, b"new-" + key, w=W, timeout_ms=60_000)
             node = cluster.nodes[replicas[turn % len(replicas)]]
             node.put(request, lambda answer, key=key: self.answers.update({key: answer}))

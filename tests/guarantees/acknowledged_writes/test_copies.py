@@ -77,9 +77,9 @@ def assert_joint_placed(ring: StagedRing) -> None:
     everybody = sorted(member.number for member in ring.members)
     for partition in range(ring.partitions):
         placement = placements.of(partition, N)
-        for replicas in (placement.replicas, *placement.sides):
+        for replicas in (placement.read_replicas, *placement.sides):
             assert len(set(replicas)) == len(replicas), f"partition {partition} has a member twice: {replicas}"
-        assert placement.replicas in placement.sides
+        assert placement.read_replicas in placement.sides
         assert sorted((*placement.write_replicas, *placement.fallbacks)) == everybody
         for side, replicas in zip(sides, placement.sides, strict=True) if placement.changing else ():
             assert len(replicas) == min(N, len(side.members))

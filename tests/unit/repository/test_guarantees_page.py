@@ -43,7 +43,7 @@ def test_a_side_of_two_nodes_needs_so_many_replicas(
     def on_a_side_with(count: int) -> object:
         cluster = SmallCluster(size=5)
         first = cluster.nodes[1]
-        replicas = list(first.coordinator.place(first.view.bucket(b"b"), b"b", b"k")[1].replicas)
+        replicas = list(first.coordinator.place(first.view.bucket(b"b"), b"b", b"k")[1].read_replicas)
         side = [*replicas[3 - count :], *(node for node in cluster.nodes if node not in replicas)][:2]
         reply_of(cluster, replicas[0], before)
         cluster.world.run(50)

@@ -36,7 +36,7 @@ class Partitioned:
         self.cluster = SmallCluster(size=4)
         bucket, key = split_name(name.encode())
         coordinator = self.cluster.nodes[1].coordinator
-        replicas = coordinator.place(self.cluster.nodes[1].view.bucket(bucket), bucket, key)[1].replicas
+        replicas = coordinator.place(self.cluster.nodes[1].view.bucket(bucket), bucket, key)[1].read_replicas
         self.sides = [replicas[0], replicas[1]]
         """A replica on each side."""
         self._one_side = [node for node in self.cluster.nodes if node not in replicas[1:]]

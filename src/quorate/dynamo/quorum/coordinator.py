@@ -72,7 +72,7 @@ class Coordinator:
         if get.is_forwarded:
             get.reply(self._cannot_serve(get))
             return
-        replicas = self.peers.nearest_first(get.placement.others, self.peers.requests.next_rotation())
+        replicas = self.peers.nearest_first(get.placement.other_read_replicas, self.peers.requests.next_rotation())
         ForwardOperation(self.parts, get, replicas, True).start(self._get_as_fallback, self.restart_get)
 
     def _get_as_fallback(self, get: Get) -> None:
@@ -80,7 +80,7 @@ class Coordinator:
         placement = get.placement
         if get.bucket.strict or not self.view.is_member:
             why = "no replica of this key could be reached"
-            get.reply(self.load.get_failed(self.peers.failure("unavailable", why, list(placement.replicas))))
+            get.reply(self.load.get_failed(self.peers.failure("unavailable", why, list(placement.read_replicas))))
             return
         # A node that never takes this key's writes, such as one in another region, must not count towards r.
         r = get.r + (not placement.may_act_as_fallback)
@@ -130,7 +130,7 @@ class Coordinator:
 
     def _new_forward(self, put: Put) -> ForwardOperation:
         # All nodes prefer the same replica, so the puts of one pipeline take effect in their order.
-        replicas = self.peers.in_order(put.placement.others)
+        replicas = self.peers.in_order(put.placement.other_read_replicas)
         return ForwardOperation(self.parts, put, replicas, put.bucket.strict or put.request.strict)
 
     def _cannot_serve(self, job: Job) -> Failure:

@@ -41,7 +41,7 @@ class ForwardOperation:
         self.candidates = [member for member in replicas if peers.usable(member)]
         if asks_suspects and not self.candidates:
             self.candidates = replicas
-        self.patience_ms = peers.patience_ms(job.placement.others)
+        self.patience_ms = peers.patience_ms(job.placement.other_read_replicas)
         """How long the target may have to wait for the farthest replica."""
         self.attempt_ms = job.timeout_ms / 3
         """How long each target has to answer."""
@@ -199,7 +199,7 @@ class ForwardOperation:
             failure = parts.peers.failure("unknown", self._why_unknown(), [])
         else:
             why = "no replica of this key could be reached"
-            failure = parts.peers.failure("unavailable", why, list(job.placement.replicas))
+            failure = parts.peers.failure("unavailable", why, list(job.placement.read_replicas))
         self._finish(parts.load.put_failed(failure) if self.is_put else parts.load.get_failed(failure))
 
     def _restart(self) -> None:

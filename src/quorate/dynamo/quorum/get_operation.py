@@ -83,7 +83,7 @@ class GetOperation(GetTally):
         """The digest of `merged`, which is the encoded merge of all answers."""
         self.large_bytes = 0
         """The size of the local record if it is large. It counts towards the clients' memory until the reply."""
-        peers, others = parts.peers, placement.others
+        peers, others = parts.peers, placement.other_read_replicas
         candidates = peers.nearest_first(others, peers.requests.next_rotation()) if others else []
         may_lack_replicas = peers.detector.suspects or len(candidates) < len(others) or not placement.coordinates
         if may_lack_replicas and not bucket.strict:
@@ -94,10 +94,12 @@ class GetOperation(GetTally):
         """Order the members to ask: usable replicas, then the fallbacks that puts use, then suspected replicas."""
         peers, placement = self.parts.peers, self.placement
         usable = [member for member in replicas if peers.usable(member)]
-        if len(usable) == len(placement.replicas) - placement.coordinates:
+        if len(usable) == len(placement.read_replicas) - placement.coordinates:
             return replicas
         fallbacks = [one for one in placement.fallbacks if one != self.parts.ports.number and peers.usable(one)]
-        return usable + fallbacks[: len(placement.replicas)] + [member for member in replicas if member not in usable]
+        return (
+            usable + fallbacks[: len(placement.read_replicas)] + [member for member in replicas if member not in usable]
+        )
 
     # --- Asking ---
 
@@ -164,7 +166,7 @@ class GetOperation(GetTally):
             self.outcomes.asked_late(member)
             remaining_ms = max(1, int(self._remaining_ms()))
         message: Read | HintedRead
-        if member in placement.replicas:
+        if member in placement.read_replicas:
             message = Read(self.id, remaining_ms, self.version, self.key, full)
         else:
             self.incomplete.append(member)
@@ -356,7 +358,7 @@ class GetOperation(GetTally):
             parts.peers.requests.close(self.id)
         answered = [member for member in self.answers if member not in self.incomplete]
         blameless = answered + self.awaited if self._remaining_ms() > 0 else answered
-        missing = [member for member in self.placement.replicas if member not in blameless]
+        missing = [member for member in self.placement.read_replicas if member not in blameless]
         message = f"{len(answered)} of {self.needed} replicas answered the read"
         if len(answered) >= self.needed:
             message = "the replicas hold different versions, and none could send its own in time"
@@ -418,7 +420,7 @@ class GetOperation(GetTally):
         # Under a newer ring, the key may have other replicas, and the bucket another way to resolve conflicts.
         if self.version != parts.view.version or self.is_far or self._is_held_back():
             return
-        behind = [member for member in behind if member in self.placement.replicas]
+        behind = [member for member in behind if member in self.placement.read_replicas]
         parts.ports.count("read_repairs", len(behind))
         write = Write(0, parts.ports.options.request_timeout_ms, self.version, self.key, self.merged, self.bucket.flags)
         for member in behind:

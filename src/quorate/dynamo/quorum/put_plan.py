@@ -72,7 +72,7 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
         return PutPlan(placement, own_replica, connected, {}, unreachable, unusable, True)
     to_replace = unusable.copy()
     if as_fallback:
-        own_replica = to_replace.pop(0) if to_replace else placement.replicas[0]
+        own_replica = to_replace.pop(0) if to_replace else placement.read_replicas[0]
     fallbacks = [member for member in placement.fallbacks if member != peers.own_number and peers.usable(member)]
     hinted: dict[int, int] = {}
     without_fallback: list[int] = []

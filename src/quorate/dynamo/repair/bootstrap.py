@@ -195,7 +195,7 @@ class Bootstrap:
             return
         # A replica that a plan is still adding does not count as a source.
         placement = self._view.placements_of(n)[partition]
-        if peer in placement.others or peer in placement.copies or not self._view.is_near(peer):
+        if peer in placement.other_read_replicas or peer in placement.copies or not self._view.is_near(peer):
             compared[(peer, n)] = whole
             if not self._compared:
                 self._ports.scheduler.call_soon(self._look_at_compared)
@@ -251,7 +251,7 @@ class Bootstrap:
                     sources = [peer for (peer, of), whole in compared.items() if of == n and whole]
                     lost = [*gone, *(peer for (peer, of), whole in compared.items() if of == n and not whole)]
                     # A non-voting copy bootstraps within its region, because the voting region may be cut off.
-                    replicas = placement.copies if self._ports.number in placement.copies else placement.replicas
+                    replicas = placement.copies if self._ports.number in placement.copies else placement.read_replicas
                     missing = sources_awaited(replicas, sources, lost, out_of_reach, quorums)
                     if placement.far and not missing and not sources:  # Only other regions can still have the data.
                         far = [peer for peer in placement.partners if peer not in replicas]

@@ -43,7 +43,7 @@ class Damage:
             if self._storage.trees.scheme_of(key) == n and self._storage.trees.counts_as_absent(key):
                 peers = self._compared.setdefault(key, set())
                 peers.add(peer)
-                if peers.issuperset(self._view.placements_of(n)[partition].others):
+                if peers.issuperset(self._view.placements_of(n)[partition].other_read_replicas):
                     del self._compared[key]
                     self._storage.records.remove_damaged(key)
                     self._ports.count("damaged_records_removed")

@@ -97,9 +97,9 @@ class GetBatches:
         get = BatchedGet(job)
         if not self._read_here(get):
             return False
-        batch = self._by_replicas.get(placement.others)
+        batch = self._by_replicas.get(placement.other_read_replicas)
         if batch is None or not self._has_room(batch):
-            batch = self._batch_for(placement.others)
+            batch = self._batch_for(placement.other_read_replicas)
             if batch is None:
                 return False
         batch.add(get)

@@ -228,7 +228,7 @@ def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[S
     kinds: dict[object, BucketView] = {(one.scheme, one.serialised): one for one in map(view.bucket, names)}
     for bucket in kinds.values():
         if bucket.serialised:
-            sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.replicas,)])
+            sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.read_replicas,)])
             yield from [(side, majority(len(side))) for side in sides]
             continue
         # Any member of a region can be a fallback there.

@@ -61,7 +61,7 @@ class ConsensusPath(OrderedPath):
         """Read a register whose replicas disagree, because a write is running or was interrupted."""
         _, name, own_key = split_storage_key(key)
         get = Get(self.view.bucket(name), GetRequest(name, own_key), reply)
-        if is_forwarded or self.peers.in_order(get.placement.replicas)[:1] == [self.ports.number]:
+        if is_forwarded or self.peers.in_order(get.placement.read_replicas)[:1] == [self.ports.number]:
             self.node.queues.do(key, get.request, get.r, timeout_ms, reply)
         else:
             get.timeout_ms = timeout_ms
@@ -115,7 +115,7 @@ class RegisterGet(ExtendedGet):
 
     def _on_slow(self, waited_ms: float, hedge_ms: float, retry_ms: float) -> None:
         """If one replica has not voted and the others are late, stop waiting: the proposer does not need them all."""
-        lacks_vote = len(self.answers) + len(self.awaited) < len(self.placement.replicas)
+        lacks_vote = len(self.answers) + len(self.awaited) < len(self.placement.read_replicas)
         silent = self.node.peers.detector.silent
         are_late = waited_ms >= retry_ms or all(member in silent for member in self.awaited)
         if lacks_vote and are_late and not self.answered and not self.unasked:
@@ -210,7 +210,7 @@ class RegisterForward(OrderedForward):
         if not (self._is_numbered and placement.coordinates and self.candidates) or node.read_only_mode.reason:
             return False
         own = node.ports.number
-        first = next((member for member in placement.replicas if member in (own, self.candidates[0])), 0)
+        first = next((member for member in placement.read_replicas if member in (own, self.candidates[0])), 0)
         return first == own and self.job.partition not in node.bootstrap.partitions
 
     def _target_may_wait(self) -> bool:

@@ -55,7 +55,7 @@ class Watches:
         node, (bucket, name) = self._node, watch.key
         partition, placement = node.place(node.view.bucket(bucket), bucket, name)
         key = storage_key(partition, node.view.bucket_epochs.live(bucket), name)
-        replica = 0 if seen is None else next(iter(node.peers.in_order(placement.replicas)), 0)
+        replica = 0 if seen is None else next(iter(node.peers.in_order(placement.read_replicas)), 0)
         if watch.replica != replica:
             self._send(watch.replica, WatchKey(watch.number, key))
         watch.replica = replica

@@ -132,7 +132,7 @@ class ElementOperation(PendingWrite):
         """Compute the new record and send it, or begin the step that must come first. Returns as `_attempt` does."""
         node, key = self._node, self._key
         has_read = self._is_current or self._read_failure is not None
-        is_first = placement.replicas[0] == node.ports.number
+        is_first = placement.read_replicas[0] == node.ports.number
         self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
         # After a failed read, only a second round can reveal missed writes.
         completes = need_no_read(self._changes, is_first or has_read)
@@ -244,7 +244,9 @@ class ElementOperation(PendingWrite):
         """Fail these read-and-resets if they lack a majority. Otherwise queue them for the first region."""
         node, self._barred_resets = self._node, None
         if self._lacks_majority:
-            self._refuse((resets, node.load.put_failed(no_majority_to_take(node, placement.replicas, is_reset=True))))
+            self._refuse(
+                (resets, node.load.put_failed(no_majority_to_take(node, placement.read_replicas, is_reset=True)))
+            )
             return
         self._drop(resets)
         if not self._requests:
@@ -259,14 +261,14 @@ class ElementOperation(PendingWrite):
         """How many replicas the read and the write need to overlap with those of other lease holders, or 0 without a
         lease."""
         if self._has_lease() or any(map(is_of_move, self._changes)):
-            return majority(len(placement.replicas))
+            return majority(len(placement.read_replicas))
         return 0
 
     def _all_replicas(self) -> int:
         """How many replicas a conditional write must read to find every put in flight, or 0 for other writes."""
         if not (self._reads_all and self._has_lease()):
             return 0
-        return sum(map(self._node.peers.usable, self._node.view.placement_of(self._key).replicas))
+        return sum(map(self._node.peers.usable, self._node.view.placement_of(self._key).read_replicas))
 
     def _on_error(self, error: StorageError | CallerError) -> bool:
         """Handle an error of computing the record. Returns as `_attempt` does."""
@@ -411,7 +413,7 @@ class ElementOperation(PendingWrite):
     def _count_answers(self, get: GetOperation) -> None:
         """Check whether a successful read has reached a majority, and whether W nodes hold what it has found."""
         self._is_current = True
-        sides, knowing = [get.placement.replicas], [one for one in get.answers if one not in get.incomplete]
+        sides, knowing = [get.placement.read_replicas], [one for one in get.answers if one not in get.incomplete]
         if self._lease is not None and self._lease.is_held and not are_majorities(sides, get.answers):
             self._lease.invalidate()  # A fallback has answered in place of a replica.
         elif not are_majorities(sides, knowing):

@@ -31,7 +31,7 @@ class OrderedForward(RetryingForward):
     """Forwards a write to the replica that orders the writes of its key."""
 
     def __init__(self, node: NodeContext, leases: Leases, put: Put) -> None:
-        request, others = request_of(put), put.placement.others
+        request, others = request_of(put), put.placement.other_read_replicas
         is_fixed = bool(request.changes) and needs_one_coordinator(request)
         super().__init__(node, put, list(others) if is_fixed else node.peers.in_order(others))
         self._origin_nodes = leases.origin_nodes
@@ -71,7 +71,7 @@ class OrderedPath(Path):
     def _is_good_coordinator(self, put: Put) -> bool:
         if not super()._is_good_coordinator(put):
             return False
-        own, replicas = self.ports.number, put.placement.replicas
+        own, replicas = self.ports.number, put.placement.read_replicas
         if put.is_forwarded or replicas[0] == own:
             return True
         if needs_one_coordinator(request_of(put)):

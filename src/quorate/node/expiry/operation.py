@@ -68,11 +68,11 @@ class ExpiryOperation:
         if node.view.is_retired(key):
             node.change_expiry(replace(request, timeout_ms=self._left_ms()), self._reply)
             return
-        if node.view.is_near(placement.replicas[0]):
+        if node.view.is_near(placement.read_replicas[0]):
             self._lease = QuorumLease(self._grantor, key, EXPIRE)
             self._lease.acquire(self._left_ms(), lambda: self._read(key))
         else:
-            ExpiryForward(node, request, placement.replicas, self._reply).start(self._left_ms())
+            ExpiryForward(node, request, placement.read_replicas, self._reply).start(self._left_ms())
 
     def _read(self, key: bytes) -> None:
         node, lease = self._node, self._lease

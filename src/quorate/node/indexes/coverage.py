@@ -27,7 +27,7 @@ def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, a
         return []
     lacking = set(filter(may_lack, bootstrap.partitions))
     for partition, name, _ in map(split_storage_key, node.storage.trees.damaged_keys()):
-        if name == stored and placements[partition].others:
+        if name == stored and placements[partition].other_read_replicas:
             lacking.add(partition)
     return [partition for partition in found if partition not in lacking] if lacking else found
 
@@ -40,7 +40,7 @@ def uncovered(
     bucket = node.view.bucket(name)
     listed = {member: set(answer.partitions) for member, answer in answers.items()}
     for partition in wanted:
-        replicas = bucket.placements[partition].replicas
+        replicas = bucket.placements[partition].read_replicas
         missing = [member for member in replicas if partition not in listed.get(member, ())]
         if missing and (needs_all or len(replicas) - len(missing) < bucket.r):
             if any(member in answers and answers[member].building for member in missing):

@@ -89,7 +89,7 @@ class Lookup:
         asked: dict[int, list[int]] = {}
         unusable = {member for member in view.other_numbers if not peers.usable(member)}
         for partition in wanted:
-            replicas = bucket.placements[partition].replicas
+            replicas = bucket.placements[partition].read_replicas
             usable = [member for member in replicas if member not in unusable] if unusable else replicas
             for member in usable if len(usable) >= bucket.r else replicas:
                 asked.setdefault(member, []).append(partition)

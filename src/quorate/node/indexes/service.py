@@ -132,7 +132,7 @@ class IndexService:
         """True if `members` include r replicas of each partition."""
         bucket = self._view.bucket(name)
         return all(
-            sum([member in members for member in one.replicas]) >= min(bucket.r, len(one.replicas))
+            sum([member in members for member in one.read_replicas]) >= min(bucket.r, len(one.read_replicas))
             for one in bucket.placements
         )
 

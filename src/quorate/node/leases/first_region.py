@@ -56,7 +56,7 @@ _BUSY: Final = Failure("overloaded", "too many commands are waiting to take from
 
 def _distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
     """The first region's replica sets that a write in this region does not wait for."""
-    return [side for side in placement.first_sides if side not in (placement.replicas, *placement.sides)]
+    return [side for side in placement.first_sides if side not in (placement.read_replicas, *placement.sides)]
 
 
 class FirstRegionSession:
@@ -89,7 +89,7 @@ class FirstRegionSession:
             if not lease.is_held:
                 return lease.refusal or self.unreachable()
             placement, version = self._placement(), node.view.version
-            if not placement.first_sides or placement.first_sides[0] == placement.replicas:
+            if not placement.first_sides or placement.first_sides[0] == placement.read_replicas:
                 return None
             body = await self._read(placement.first_sides[0])
             if body is not None and self._keep(body):
@@ -164,7 +164,7 @@ class FirstRegionSession:
         sides = _distant_first_sides(placement)
         if not sides:
             return True
-        body = await self._read(placement.replicas)
+        body = await self._read(placement.read_replicas)
         if not body or bucket.serialised:
             return None if version != view.version else body == b""
 
@@ -188,7 +188,7 @@ class FirstRegionSession:
 
     def unreachable(self, is_reset: bool = False) -> Failure:
         placement = self._placement()
-        side = (placement.first_sides or (placement.replicas,))[0]
+        side = (placement.first_sides or (placement.read_replicas,))[0]
         region = self._node.view.region_of.get(side[0])
         where = "" if region is None else f" in {shown_region(region)}"
         return no_majority_to_take(self._node, side, where, is_reset)

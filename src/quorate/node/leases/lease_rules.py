@@ -41,7 +41,7 @@ def takes_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
     refused = [one for one in requests if _needs_majority(one.request)]
     if not refused:
         return None
-    failure = no_majority_to_take(node, node.view.placement_of(key).replicas)
+    failure = no_majority_to_take(node, node.view.placement_of(key).read_replicas)
     return refused, node.load.put_failed(failure)
 
 
@@ -51,7 +51,7 @@ def edits_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
     refused = [one for one in requests if _edits_string(one.request.changes[0])]
     if not refused or not bucket.last_write_wins:
         return None
-    missing = [member for member in bucket.placement_of(key).others if not peers.usable(member)]
+    missing = [member for member in bucket.placement_of(key).other_read_replicas if not peers.usable(member)]
     return refused, node.load.put_failed(peers.failure("unavailable", _NO_MAJORITY, missing))
 
 

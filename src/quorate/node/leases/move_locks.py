@@ -148,7 +148,7 @@ class _Lock:
         await lease.acquired(left_ms())
         if lease.is_held or lease.refusal is not None or not self.is_source:
             return lease.refusal
-        return no_majority_to_take(node, node.view.placement_of(self._key).replicas)
+        return no_majority_to_take(node, node.view.placement_of(self._key).read_replicas)
 
     async def end(self, timeout_ms: int) -> bool:
         """End the leases after the move. Returns True if they were held throughout."""
@@ -217,7 +217,7 @@ class MoveLocks:
                 self.intercepts(key, request, bucket.w, LEASE_MS, reply)
             else:
                 release = partial(ForwardPut, remaining_ms=LEASE_MS, ring_version=view.version, request=request)
-                ask(node.peers, placement.others, release, LEASE_MS, on_answers)
+                ask(node.peers, placement.other_read_replicas, release, LEASE_MS, on_answers)
 
         return on_result
 

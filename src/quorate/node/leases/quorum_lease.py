@@ -85,7 +85,7 @@ def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -
 def region_replicas(placement: Placement) -> Sides:
     """The replica sets that grant this region's leases. Each ring shares a set with the next, so their majorities
     overlap."""
-    return placement.sides if placement.sides and not placement.hands_over else (placement.replicas,)
+    return placement.sides if placement.sides and not placement.hands_over else (placement.read_replicas,)
 
 
 def first_region_replicas(placement: Placement) -> Sides:

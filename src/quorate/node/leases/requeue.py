@@ -69,7 +69,7 @@ class Requeuer:
         while view.serves and not (view.bucket_of(key).serialised or view.is_retired(key)):
             body = body or self._record(request)
             placement = view.placement_of(key)
-            if body and await self._send(key, body, placement.others):
+            if body and await self._send(key, body, placement.other_read_replicas):
                 for write_replicas in placement.far:  # Anti-entropy makes up for a failure.
                     await self._send(key, body, write_replicas)
                 return True

@@ -204,9 +204,9 @@ class Listing:
             readable = placement.coordinates and not node.bootstrap.may_lack_keys(partition, bucket.scheme)
             readable = readable and not self._scanner.abstains(partition, self._request.bucket)
             chosen = [node.ports.number] if readable else []
-            chosen += node.peers.nearest_first(placement.others, 0)
+            chosen += node.peers.nearest_first(placement.other_read_replicas, 0)
             chosen = [member for member in chosen if member not in self._silent]
-            missing = [number for number in placement.replicas if number not in chosen]
+            missing = [number for number in placement.read_replicas if number not in chosen]
             if len(chosen) < bucket.r and missing:  # A cluster may have fewer than r nodes.
                 return [], missing
             asked.update(dict.fromkeys(chosen[: bucket.r], True))

@@ -48,12 +48,12 @@ def witnesses_for(
 
 def lacks_replica(node: NodeContext, placement: Placement) -> Failure:
     """The refusal of a removal that too few replicas would store."""
-    return node.load.put_failed(node.peers.failure("unavailable", NEEDS_REPLICA, list(placement.others)))
+    return node.load.put_failed(node.peers.failure("unavailable", NEEDS_REPLICA, list(placement.other_read_replicas)))
 
 
 def element_coordinator(node: NodeContext, placement: Placement) -> int:
     """The other replica that coordinates the key's writes of elements, or 0 if this node does."""
-    first = node.peers.in_order(placement.replicas)[:1]
+    first = node.peers.in_order(placement.read_replicas)[:1]
     return first[0] if first and first[0] != node.ports.number else 0
 
 

@@ -59,8 +59,8 @@ class MovedCopy:
         view, placement = node.view, self._placement()
         bucket = view.bucket_of(target)
         self.w = 0 if bucket.serialised else max(bucket.w, majority(bucket.n_max))
-        self._written_to = placement.replicas
-        self._holders = [] if placement.spans_regions else [view.region_of[placement.replicas[0]]]
+        self._written_to = placement.read_replicas
+        self._holders = [] if placement.spans_regions else [view.region_of[placement.read_replicas[0]]]
         """The regions that have the copy once it is written."""
         self._bodies: list[bytes] = []
         self._ends_ms = 0.0
@@ -118,7 +118,7 @@ class MovedCopy:
         def is_enough(found: Answers) -> bool:
             knowing = [member for member, one in (here | found).items() if one.status in _KNOWING]
             bootstrap = [member for member, one in (here | found).items() if one.status == Status.NOT_READY]
-            return are_majorities([placement.replicas], knowing) and are_majorities(
+            return are_majorities([placement.read_replicas], knowing) and are_majorities(
                 placement.sides, knowing + bootstrap
             )
 

@@ -269,7 +269,7 @@ class Inspection:
                         "key": key.decode(errors="backslashreplace"),
                         "slot": slot_of_name(canonical_name(bucket, key)),
                         "partition": partition,
-                        "preference_list": self._peers.names(list(placement.replicas)),
+                        "preference_list": self._peers.names(list(placement.read_replicas)),
                         "fallbacks": self._peers.names(list(placement.fallbacks)),
                         "replicas": replicas,
                     }

@@ -115,7 +115,7 @@ class KeyCount:
         region_of = self._view.region_of
         asked = [member for member in placement.all_replicas if member in ask.members]
         if bucket.serialised:
-            asked = [member for member in asked if member in placement.replicas]
+            asked = [member for member in asked if member in placement.read_replicas]
         asked.sort(key=lambda member: region_of.get(member) != region_of.get(ask.members[0]))
         rank = min(ask.rank, bucket.r - 1) if bucket.serialised else 0
         return asked[rank] if rank < len(asked) else 0

@@ -67,7 +67,7 @@ class Readiness:
         cut_off = False
         for placement in bucket.placements:
             if placement.coordinates:
-                if 1 + sum(map(connected, placement.others)) >= bucket.r:
+                if 1 + sum(map(connected, placement.other_read_replicas)) >= bucket.r:
                     return False
                 cut_off = True
         return cut_off

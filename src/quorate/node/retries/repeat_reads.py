@@ -90,7 +90,7 @@ def _read_near(
 ) -> Wait[_Found]:
     """Read the reachable replicas in this region. `repeats.judge` accounts for the unreachable ones."""
     usable = node.peers.usable
-    r = min(bucket.properties.r_before_write, 1 + sum(map(usable, placement.others)))
+    r = min(bucket.properties.r_before_write, 1 + sum(map(usable, placement.other_read_replicas)))
 
     def start(resume: Callable[[_Found], None]) -> None:
         if r == 1:

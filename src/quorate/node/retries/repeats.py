@@ -111,7 +111,7 @@ def lacks_version(
     if shows(record, request.operation) or (record and descends(record.clock, context.clock)):
         return None
     is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < node.ports.clock.wall_ms()
-    if is_old and placement.coordinates and all(map(node.peers.usable, placement.others)):
+    if is_old and placement.coordinates and all(map(node.peers.usable, placement.other_read_replicas)):
         return None  # That version was deleted and collected, so a retry would not find it either.
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
 
@@ -157,7 +157,7 @@ def is_within_call(request: PutRequest) -> bool:
 def _is_cut_off(node: NodeContext, placement: Placement, request: PutRequest) -> bool:
     """True if unreachable nodes may have acknowledged a write that replaced an earlier attempt."""
     peers, bucket = node.peers, node.view.bucket(request.bucket)
-    needed = overlap(len(placement.replicas), bucket.w, request.w or bucket.w)
-    if not placement.coordinates or 1 + sum(map(peers.usable, placement.others)) < needed:
+    needed = overlap(len(placement.read_replicas), bucket.w, request.w or bucket.w)
+    if not placement.coordinates or 1 + sum(map(peers.usable, placement.other_read_replicas)) < needed:
         return True
     return any(sum(map(peers.usable, far)) < overlap(len(far), bucket.w, bucket.w) for far in placement.far)

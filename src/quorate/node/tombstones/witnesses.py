@@ -17,7 +17,7 @@ class Witnesses:
 
     def __init__(self, node: NodeContext, placement: Placement, key: bytes, needed: int) -> None:
         self.needed = needed
-        self._missing = list(placement.others)
+        self._missing = list(placement.other_read_replicas)
         self._stored = int(placement.coordinates)
         self._complete = placement.coordinates and not node.bootstrap.may_lack_writes(key)
 
@@ -46,7 +46,7 @@ def witnesses_of(
     if request.strict or bucket.is_strict(placement):
         return None
     if is_removal(request):
-        witnesses = Witnesses(node, placement, key, overlap(len(placement.replicas), bucket.w, w))
+        witnesses = Witnesses(node, placement, key, overlap(len(placement.read_replicas), bucket.w, w))
         if witnesses.may_suffice(node) or not _holds_value(node, key):
             return witnesses
         return Witnesses(node, placement, key, 1)

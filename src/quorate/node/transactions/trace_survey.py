@@ -14,6 +14,7 @@ from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.net.dispatch import ignoring_age
 from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 from quorate.node.store import Remedy
@@ -48,6 +49,7 @@ class TraceSurvey:
         self._registers = storage.registers
         self._emptied = storage.emptied
         self._bootstrap = bootstrap
+        peers.dispatch.register({TracesAsk: ignoring_age(self.on_ask), TracesReply: peers.dispatch.on_reply})
 
     def take(self, lost: Collection[int], remedy: Remedy, done: Callable[[Survey], None]) -> None:
         """Survey all members except the `lost` ones. No message is sent if the answers cannot matter."""

@@ -70,7 +70,7 @@ def test_a_batch_returns_the_items_that_have_no_majority() -> None:
     cluster.create()
     keys = [item(pk=str(number)) for number in range(25)]
     partition = slot_of_name(b"dynamodb.things:table") * cluster.ring.partitions // SLOTS
-    replicas = cluster.nodes[1].view.bucket(b"dynamodb.things").placements[partition].replicas
+    replicas = cluster.nodes[1].view.bucket(b"dynamodb.things").placements[partition].read_replicas
     node, down = replicas[0], [number for number in cluster.nodes if number not in replicas]
     for number in down:
         cluster.kill(number)

@@ -73,7 +73,7 @@ def test_idle_clients_cost_little_however_many_they_are() -> None:
 def test_a_client_waits_through_the_loss_of_the_replica_that_has_its_watch() -> None:
     clients = Clients(4)
     coordinator = clients.cluster.nodes[1].coordinator
-    replica = coordinator.place(coordinator.view.bucket(b"default"), b"default", b"jobs")[1].replicas[0]
+    replica = coordinator.place(coordinator.view.bucket(b"default"), b"default", b"jobs")[1].read_replicas[0]
     node = replica % 4 + 1
     worker = waiting(clients, node, "BLPOP", "jobs", 0)
     clients.cluster.kill(replica)

@@ -207,10 +207,10 @@ def test_a_region_without_its_replicas_refuses_removals_or_has_them_done_elsewhe
     placement = cluster.nodes[1].coordinator.place(cluster.nodes[1].view.bucket(b"b"), b"b", KEY)[1]
     fallback = placement.fallbacks[0]
     cluster.do(fallback, "SET b:k v")
-    cluster.stop(*placement.replicas)
+    cluster.stop(*placement.read_replicas)
     assert cluster.do(fallback, "SET b:k w") == b"OK"
     refused = str(cluster.do(fallback, removal)).startswith("UNAVAILABLE")
-    cluster.resume(*placement.replicas)
+    cluster.resume(*placement.read_replicas)
     assert [cluster.do(node, "EXISTS b:k") for node in (1, 2)] == [int(refused)] * 2
 
 

@@ -277,7 +277,7 @@ def test_buckets_with_another_n_are_compared_where_they_are_kept() -> None:
     for index, key in enumerate(names(200)):
         bucket = (b"b", b"two")[index % 2]
         place = stored_key(cluster, key, bucket)
-        replicas = shared.view.bucket(bucket).placements[place[0] << 8 | place[1]].replicas
+        replicas = shared.view.bucket(bucket).placements[place[0] << 8 | place[1]].read_replicas
         plant(cluster, replicas[index % len(replicas)], key, record_of(b"v"), bucket)
     cluster.world.run(10)
     for node in cluster.nodes:
@@ -288,7 +288,7 @@ def test_buckets_with_another_n_are_compared_where_they_are_kept() -> None:
     for index, key in enumerate(names(200)):
         bucket = (b"b", b"two")[index % 2]
         place = stored_key(cluster, key, bucket)
-        replicas = shared.view.bucket(bucket).placements[place[0] << 8 | place[1]].replicas
+        replicas = shared.view.bucket(bucket).placements[place[0] << 8 | place[1]].read_replicas
         assert [number for number in cluster.nodes if place in held(cluster, number)] == sorted(replicas)
 
 

@@ -109,7 +109,7 @@ def test_an_answer_has_keys_of_the_n_asked_about_only() -> None:
     cluster.world.run(3_000)
     version = cluster.nodes[1].ring().version
     partition = stored_key(cluster, b"k")[1]
-    number = cluster.nodes[1].view.placements_of(1)[partition].replicas[0]
+    number = cluster.nodes[1].view.placements_of(1)[partition].read_replicas[0]
     key = next(key for key in names(99) if stored_key(cluster, key, b"one")[1] == partition)
     plant(cluster, number, b"k", record_of(b"v"))
     plant(cluster, number, key, record_of(b"v"), b"one")

@@ -41,7 +41,7 @@ def isolate(cluster: TaggedCluster, node: int) -> None:
 
 def replicas(cluster: TaggedCluster) -> tuple[int, ...]:
     node = cluster.nodes[cluster.first]
-    return node.coordinator.place(node.view.bucket(b"b"), b"b", b"{k}")[1].replicas
+    return node.coordinator.place(node.view.bucket(b"b"), b"b", b"{k}")[1].read_replicas
 
 
 def change(cluster: TaggedCluster, wanted: MembershipChange) -> None:

@@ -245,7 +245,7 @@ class TwoRegions(TaggedCluster):
     def __init__(self) -> None:
         MembershipCluster.__init__(self, 6, defaults=BucketProperties(regions="eu"), regions=("eu", "us"))
         self.world.run(3_000)
-        self.first = self.nodes[1].coordinator.place(self.nodes[1].view.bucket(b"b"), b"b", b"{k}")[1].replicas[0]
+        self.first = self.nodes[1].coordinator.place(self.nodes[1].view.bucket(b"b"), b"b", b"{k}")[1].read_replicas[0]
 
 
 @pytest.mark.extended

@@ -50,7 +50,7 @@ def test_each_region_keeps_all_copies() -> None:
         placements = JointPlacements(nodes.ring, name)
         for partition in range(nodes.ring.partitions):
             found = placements.of(partition, 3)
-            assert sorted(found.replicas) == sorted(region)
+            assert sorted(found.read_replicas) == sorted(region)
             assert sorted(map(sorted, found.far)) == sorted(map(sorted, {EU, US, AP} - {region}))
             assert sorted(found.all_replicas) == list(range(1, 10))
 

@@ -225,13 +225,13 @@ class PageTransfer:
 
     def reaches_other_replicas(self, key: bytes) -> bool:
         """True if `key` has other replicas, and all of them are reachable."""
-        others = [one for one in self._view.placement_of(key).replicas if one != self._ports.number]
+        others = [one for one in self._view.placement_of(key).read_replicas if one != self._ports.number]
         return bool(others) and all(map(self._peers.usable, others))
 
     def _sources(self, key: bytes, first: int) -> list[int]:
         """The connected members that may have pages of `key`, beginning with `first`."""
         placement = self._view.placement_of(key)
-        members = dict.fromkeys([first, *self._peers.in_order(placement.replicas), *placement.all_replicas])
+        members = dict.fromkeys([first, *self._peers.in_order(placement.read_replicas), *placement.all_replicas])
         return [one for one in members if one and one != self._ports.number and self._peers.connected(one)]
 
     async def _download(

@@ -153,7 +153,7 @@ class Staleness:
 
     def _groups(self, view: BucketView) -> list[tuple[int, ...]]:
         """A sample of the sets of other replicas, from partitions that this node coordinates all around the ring."""
-        own = [placement.others for placement in view.placements if placement.coordinates]
+        own = [placement.other_read_replicas for placement in view.placements if placement.coordinates]
         if not own:
             return []
         most = max(len(others) for others in own)
