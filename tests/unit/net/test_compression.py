@@ -1,4 +1,4 @@
-"""Frames between regions."""
+"""The compression of frames between regions."""
 
 from __future__ import annotations
 

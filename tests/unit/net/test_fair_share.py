@@ -11,7 +11,7 @@ from quorate.net.fair_share import FairShare
 
 
 class Loop:
-    """Runs one turn at a time. Handling a message takes a millisecond."""
+    """A fake event loop that runs one iteration at a time. Handling a message takes a millisecond."""
 
     def __init__(self):
         self.now_ms, self.due, self.handled = 0.0, [], []

@@ -13,10 +13,11 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError, PeerError
 from quorate.base.failure import Failure
 from quorate.base.limits import FRAME_BYTES_MAX, KEY_BYTES_MAX, KIB, MIB, SLOTS
+from quorate.dynamo.gossip import messages as gossip_messages
 from quorate.dynamo.quorum.messages import ForwardReply, Read, ReadReply, Write, WriteReply
 from quorate.net.address import join_address, split_address
 from quorate.net.age import DRIFT, FrameAge
-from quorate.net.codec import PING, encode_messages
+from quorate.net.codec import PING, Codec, encode_messages
 from quorate.net.framing import HEADER_BYTES, FrameReader, frame_header
 from quorate.net.messages import LIGHT_BYTES, PeerMessage
 from quorate.node.listing.messages import ScannedKey, ScannedPartition, ScanReply
@@ -73,7 +74,7 @@ def _frame_ends(bodies: list[bytes]) -> list[int]:
 
 @pytest.mark.parametrize("length", [0, 8, 101, 4096, 2**31, 2**32 - 1])
 def test_a_bad_length_is_refused_at_its_fourth_byte(length: int) -> None:
-    """Judged before anything that it announces has come."""
+    """The length is checked before any of the bytes that it announces have arrived."""
     reader = FrameReader(100)
     assert read_all(reader, length.to_bytes(4, "big")[:3]) == []
     with pytest.raises(PeerError, match=f"declares {length} bytes"):
@@ -274,3 +275,10 @@ def test_an_address_is_host_and_port(text: str, parts: tuple[str, int]) -> None:
 def test_what_is_no_address_is_the_callers_error(text: str) -> None:
     with pytest.raises(CallerError):
         split_address(text)
+
+
+def test_a_codec_refuses_the_messages_of_modules_that_it_was_not_given() -> None:
+    codec = Codec(gossip_messages)
+    assert codec.decode(encode_messages([gossip_messages.Probe(7)])) == [gossip_messages.Probe(7)]
+    with pytest.raises(PeerError):
+        codec.decode(encode_messages([WriteReply(7, 0)]))

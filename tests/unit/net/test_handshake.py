@@ -1,4 +1,4 @@
-"""The handshake: who gets in, who is refused and told why, and what somebody in between can achieve (nothing)."""
+"""The handshake: who is admitted, who is refused and why, and that a third party in between gains nothing."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ REMAINING = {1: MEMBERS[1], 3: MEMBERS[3]}
 
 
 def test_a_member_that_the_ring_does_not_know_is_refused() -> None:
-    """Such as one whose joining was given up: it has a number that nobody has, and that nobody will have."""
+    """An example is a node whose join was aborted: its number is not in the ring, and will never be reused."""
     who, error, told = refusal(dialer(), acceptor(members=REMAINING))
     assert who == "acceptor" and error.code == told.code == RefusalCode.UNKNOWN_MEMBER
     assert error.number == 2 and member_id(2) in told.reason and "never returns" in told.reason
@@ -90,8 +90,8 @@ def test_a_member_that_the_ring_does_not_know_is_refused() -> None:
     ],
 )
 def test_a_removed_node_is_refused_by_that_name_and_can_be_sure_of_it(claim: Identity) -> None:
-    """It comes back from a snapshot, with the right secret; or another has its number, or it has another
-    number, or it asks to be joined under the id that it had."""
+    """The node returns from a snapshot with the right secret. It is refused whether its number, its id or both
+    match."""
     expected = None if claim.number == CANDIDATE else 1
     who, error, told = refusal(dialer(expected, identity=claim), acceptor(members=REMAINING, departed=DEPARTED))
     assert who == "acceptor" and error.code == told.code == RefusalCode.REMOVED
@@ -105,7 +105,7 @@ def test_who_does_not_hold_the_secret_is_not_told_who_was_removed() -> None:
 
 
 def test_a_removal_that_no_member_proved_is_not_believed() -> None:
-    """Whoever listens at a member's address can say so at every step; it takes the secret to be believed."""
+    """Anyone at a member's address can announce a removal. The node believes it only with a valid HMAC."""
 
     for mac in (b"", b"\0" * 32):
         forged = encode(Refusal(RefusalCode.REMOVED, "go away", mac))
@@ -138,7 +138,7 @@ def test_a_proven_removal_is_only_good_for_its_own_handshake() -> None:
 
 
 def test_a_removed_member_that_answers_at_the_address_of_another_is_refused_by_the_dialer() -> None:
-    """Its successor has taken over its address, and somebody has started it again."""
+    """The removed node has been restarted at the address that its successor now has in the ring."""
     others = {3: MEMBERS[3], 4: make_member(4)}
     ours = Handshake(Role.DIALER, make_identity(3), credentials(), others, nonce(7), 4, DEPARTED)
     who, error, told = refusal(ours, acceptor(identity=make_identity(2)))
@@ -209,7 +209,7 @@ def test_a_dialer_with_the_wrong_secret_is_refused_by_the_acceptor() -> None:
 
 
 def test_an_acceptor_that_skips_the_proof_is_refused_by_the_dialer() -> None:
-    """It cannot know the secret, accepts anything, and makes up its own proof."""
+    """The fake acceptor does not know the secret, accepts any proof, and invents its own."""
     ours, theirs = dialer(), acceptor(secret=b"guess")
     proof = ours.receive(theirs.receive(ours.start() or b"") or b"")
     assert proof is not None
@@ -274,7 +274,7 @@ def test_versions_too_far_apart_are_refused() -> None:
 def test_a_peer_below_the_lowest_level_is_refused_unless_it_can_only_have_missed_the_raise(
     number: int, levels: tuple[int, int], admits_lower_levels: bool, admitted: bool
 ) -> None:
-    """The lowest level that it announces is that of its ring. A candidate has none."""
+    """A member announces its ring's feature level as its lowest. A candidate has no ring."""
     old = with_versions(msgspec.structs.replace(make_identity(2), number=number, admits_lower_levels=True), *levels)
     first = dialer(None if number == CANDIDATE else 1, old)
     second = acceptor(msgspec.structs.replace(make_identity(1), admits_lower_levels=admits_lower_levels))
@@ -292,7 +292,7 @@ def test_a_hello_of_a_later_version_may_have_more_fields() -> None:
     assert acceptor().receive(encode([*hello, "new", {"field": 1}])) is not None
 
 
-# Somebody in between.
+# A third party in between.
 
 
 @examples(40)
@@ -348,7 +348,7 @@ def test_a_proof_cannot_be_relayed_to_a_third_member() -> None:
 
 
 def test_both_identities_and_nonces_are_under_the_proof() -> None:
-    """The same secret, another nonce or identity on either side: another proof."""
+    """With the same secret, a different nonce or identity on either side gives a different proof."""
 
     def proof(first: Handshake, second: Handshake) -> bytes:
         return exchange(first, second)[2]
@@ -406,11 +406,11 @@ def test_what_a_stranger_calls_itself_cannot_harm_the_log() -> None:
         assert text.isprintable() and len(text) <= 400
 
 
-# Secrets, keys, and who is in between.
+# Secrets, keys and relays.
 
 
 def test_the_secret_alone_makes_no_member() -> None:
-    """Not of a number that the ring has, and not of one that a newer ring might have."""
+    """The cluster secret admits a node neither under a known member number nor as a newcomer."""
     for identity in (make_identity(2), make_identity(99)):
         ours = Handshake(
             Role.DIALER, identity, Credentials((SECRET,), (b"no key of theirs",)), MEMBERS, nonce(7), expected=1

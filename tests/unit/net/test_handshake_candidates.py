@@ -1,4 +1,4 @@
-"""The handshake of nodes that are no members yet: with members, and with each other."""
+"""The handshake of candidates, with members and with each other."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_a_candidate_and_a_member_get_to_know_each_other(cluster_id: str) -> Non
 
 
 def test_a_candidate_that_has_become_a_member_meanwhile_is_let_in() -> None:
-    """It does not know yet, and this is how it learns."""
+    """The candidate does not know yet that it has joined, and learns it over this connection."""
     joined = {**MEMBERS, 9: msgspec.structs.replace(make_member(9), id="ca" * 16)}
     theirs = acceptor(members=joined)
     exchange(candidate(), theirs)
@@ -67,7 +67,7 @@ def test_only_a_candidate_may_know_no_cluster() -> None:
 
 
 def founder(secret: bytes = SECRET) -> Handshake:
-    """A candidate that is about to found a cluster, and answers."""
+    """Return the accepting side of a candidate that is about to found a cluster."""
     return acceptor(Identity("", CANDIDATE, "cb" * 16, "n8"), secret, {})
 
 

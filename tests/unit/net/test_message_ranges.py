@@ -1,4 +1,4 @@
-"""Whatever a node may be sent has a range: a field without one would be believed whatever it says (`base.ranges`)."""
+"""Every field that a peer can send has a range (`base.ranges`), so that the decoder rejects absurd values."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LIMITED_BY_THE_FRAME = [
 ]
 """A record that was once accepted must always be able to travel."""
 CHECKED_AS_A_WHOLE = ["BucketTable", "BucketSettings"]
-"""By `node.membership.metadata.of_value`."""
+"""`node.membership.metadata.of_value` validates these."""
 
 
 def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:

@@ -47,11 +47,11 @@ class Layout:
         assert len(places) == sum(tokens.values()), "as many places as tokens"
         dealt = {number: 0 for number in sorted(tokens) if tokens[number]}
         pace = {number: tokens[number] / len(places) for number in dealt}
-        for turn, place in enumerate(places):
+        for step, place in enumerate(places):
             hosts, zones = self._neighbours(place)
             best, best_lag = UNOWNED, 0.0
             for number, count in dealt.items():
-                lag = pace[number] * (turn + 1) - count + VARIATION_TOKENS * _varied(turn, number)
+                lag = pace[number] * (step + 1) - count + VARIATION_TOKENS * _varied(step, number)
                 if self._host[number] in hosts:
                     lag -= HOST_PENALTY_TOKENS * hosts.count(self._host[number])
                 if self._zone[number] in zones:
@@ -124,8 +124,8 @@ class Layout:
         return False
 
 
-def _varied(turn: int, number: int) -> float:
+def _varied(step: int, number: int) -> float:
     """Return a pseudo-random number in [0, 1) that is the same on every machine."""
-    mixed = (turn * 0x9E3779B1 ^ number * 0x85EBCA77) & 0xFFFFFFFF
+    mixed = (step * 0x9E3779B1 ^ number * 0x85EBCA77) & 0xFFFFFFFF
     mixed = (mixed ^ mixed >> 15) * 0x2C1B3C6D & 0xFFFFFFFF
     return (mixed ^ mixed >> 13) / 0x1_0000_0000

@@ -1,4 +1,5 @@
-"""The failure detector: suspicion from evidence, cleared by proof, and never of others for the node's own sickness."""
+"""The failure detector: timeouts raise suspicion, an answer clears it, and a node's own stall counts against no
+peer."""
 
 from __future__ import annotations
 
@@ -120,7 +121,7 @@ def test_a_connection_that_ends_or_begins_ends_the_suspicion() -> None:
     assert detector.view(2, 1_000.0).state == "down"
     detector.on_timeout(2, 100.0, 1_000.0)
     assert not detector.suspects, "who is down is not probed over a connection that is not there"
-    detector.on_answer(2, 1.0)  # A straggler from before.
+    detector.on_answer(2, 1.0)  # A late answer to an earlier request.
     detector.on_connected(2, 2_000.0)
     assert detector.view(2, 2_000.0).state == "up"
     assert detector.view(9, 0.0).state == "down", "of a peer that never was there nothing is known"
@@ -144,7 +145,7 @@ def test_slow_is_told_by_comparison_and_load_on_all_makes_nobody_slow() -> None:
 
 
 def test_a_slow_peer_is_avoided_by_reads_and_used_again_when_it_recovers() -> None:
-    """With whole nodes: 100 ms instead of 1 is no timeout, and still no place to read from."""
+    """On whole nodes: a latency of 100 ms instead of 1 ms causes no timeout, but reads should still avoid that peer."""
     cluster = SmallCluster()
     cluster.delay_ms = {3: 50}
     for index in range(20):
@@ -217,7 +218,7 @@ def test_a_node_that_was_stopped_blames_nobody_when_it_goes_on() -> None:
 
 
 def test_the_wheel_reports_a_stall_before_it_reminds_anybody() -> None:
-    """Its timer is due long before the next look at the pulse."""
+    """The request timer fires long before the next tick of `Health`."""
     world = World()
     ports = Ports(world)
     happened: list[str] = []

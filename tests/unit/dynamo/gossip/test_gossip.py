@@ -1,4 +1,4 @@
-"""Gossip: what one node says reaches all in O(log n) rounds, and nobody who is not a member is heard."""
+"""Gossip: a node's state reaches all members in O(log n) rounds, and the states of non-members are ignored."""
 
 from __future__ import annotations
 
@@ -149,7 +149,7 @@ def test_states_that_fill_many_messages_arrive_page_by_page() -> None:
 
 
 def test_pages_begin_where_the_last_one_ended() -> None:
-    """Else a peer that is told the same first page by everybody would wait long for the last member's state."""
+    """Otherwise every peer would send the same first page, and the last member's state would take long to arrive."""
     everyone = members(*range(1, 301))
     full = node(1, everyone)
     long = "a" * 250
@@ -220,7 +220,7 @@ def test_who_hears_an_earlier_incarnation_answers_with_the_present_one_at_once()
 
 
 def test_another_state_of_the_same_version_is_refuted_or_settled_the_same_way_everywhere() -> None:
-    """Two processes under one identity, or a disk that was copied: nobody is convinced back and forth."""
+    """Two processes with one identity, or a copied disk, must not make tables flip between two states."""
     one, other = said(3, 5, software="0.1.0"), said(3, 5, software="0.1.1")
     everyone = members(1, 2, 3)
     first, second = node(1, everyone), node(2, everyone)

@@ -1,4 +1,4 @@
-"""What is set for buckets, and what follows from it."""
+"""Bucket settings, and the effective properties that follow from them."""
 
 from __future__ import annotations
 

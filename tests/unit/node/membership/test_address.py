@@ -1,4 +1,4 @@
-"""A member that is somewhere else now: the ring says so, without stages and during plans as well."""
+"""A member's new address enters the ring without a plan, even while another plan is under way."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 
 def joining(size: int, stage: Stage) -> tuple[MembershipCluster, int]:
-    """A cluster in which one more node joins, and (the newcomer's number) is dead in this stage."""
+    """Return a cluster whose joining node has died in this stage, and that node's number."""
     cluster = MembershipCluster(size)
     cluster.stock()
     newcomer = size + 1
@@ -48,7 +48,7 @@ def test_writes_and_reads_of_every_partition_go_on_without_the_newcomer(stage: S
 @pytest.mark.parametrize("dead", [1, 2, 3])
 @pytest.mark.parametrize("size", [3, 5])
 def test_so_they_do_without_the_newcomer_and_one_member(size: int, dead: int) -> None:
-    """Before its data is there; with three members and R=W=2 that is all that may fail, as without a plan."""
+    """The joining node has no data yet. With three members and R=W=2, one member may fail, as it may without a plan."""
     cluster, newcomer = joining(size, Stage.READ_OLD)
     cluster.kill(dead)
     write_and_read_all(cluster, [number for number in range(1, size + 1) if number != dead])
@@ -62,7 +62,7 @@ def test_so_they_do_without_the_newcomer_and_one_member(size: int, dead: int) ->
 
 
 def test_what_was_written_while_both_were_away_is_on_two_nodes_when_they_come_back_empty_handed() -> None:
-    """The write counts as on W nodes for both sides: it must be, also if the plan is then taken back."""
+    """The write counts as being on W nodes of both sides, so it must survive even if the plan is aborted."""
     cluster, _ = joining(3, Stage.READ_OLD)
     cluster.kill(3)
     for key in KEYS:

@@ -1,4 +1,4 @@
-"""Candidates: who may wait to join, who is refused with which words, and how many are remembered for how long."""
+"""Candidates: which nodes may wait to join, which are refused and why, and how long they are remembered."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_bounds_themselves_are_let_in() -> None:
 
 
 def ask_for_a_place(cluster: MembershipCluster, name: str) -> CandidacyReply:
-    """What a node with an empty disk and the name of a member is answered by n1."""
+    """Return n1's answer to a node with an empty disk and the name of a member."""
     reply: CandidacyReply = cluster.call(lambda answer: cluster.nodes[1].on_candidacy(candidacy(name=name), answer))
     return reply
 
@@ -149,7 +149,7 @@ def test_who_falls_silent_is_forgotten() -> None:
 
 
 def test_of_too_many_the_one_that_was_silent_for_longest_makes_room() -> None:
-    """Whoever knows the secret can invent candidates. They must not keep others out."""
+    """Anyone with the cluster secret can invent candidates. Those must not keep real ones out."""
     cluster = MembershipCluster(3)
     for index in range(10, 10 + CANDIDATES_MAX):
         ask(cluster, candidacy(index))

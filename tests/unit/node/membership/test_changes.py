@@ -66,7 +66,7 @@ def test_a_member_is_replaced(stopped: bool) -> None:
 
 
 def test_a_change_that_nobody_votes_for_at_first_is_not_planned_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planning stops a busy node for so long that the others hang up. If each attempt did so, none would succeed."""
+    """Planning can stall a busy node until its peers disconnect. If each attempt planned again, none would succeed."""
     cluster = stocked(4)
     change = MembershipChange("weight", "n2", weight=3)
     plan_id = cluster.plan(1, change)["id"]
@@ -128,7 +128,7 @@ def test_places_that_change_nothing_or_cannot_be_are_refused(change: dict[str, s
 
 @pytest.mark.parametrize("weight", [0, -1, 1_001, 1 << 70])
 def test_a_weight_that_no_member_can_have_is_refused_with_the_reason(weight: int) -> None:
-    """1 << 70 fits into no ring that is sent: it ended in an exception of the encoder, and the client got no answer."""
+    """A weight of 1 << 70 cannot be encoded, and must give an error instead of an exception without a reply."""
     cluster = MembershipCluster(3)
     change, node = MembershipChange("weight", "n1", weight=weight), cluster.nodes[2]
     for result in (
@@ -139,7 +139,7 @@ def test_a_weight_that_no_member_can_have_is_refused_with_the_reason(weight: int
 
 
 def test_a_weight_that_moves_no_replica_is_one_version() -> None:
-    """Of three members each holds everything, whoever owns it."""
+    """With three members, each stores every partition, whoever owns it."""
     cluster = MembershipCluster(1)
     cluster.begin(1, MembershipChange("weight", "n1", weight=2))
     ring = cluster.nodes[1].ring()

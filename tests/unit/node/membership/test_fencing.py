@@ -1,4 +1,4 @@
-"""Requests across two versions of the ring: nobody sees an error, and nobody acts by a ring that it may forget."""
+"""Requests between nodes with different ring versions: clients see no error, and no node acts on an unsaved ring."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ BROKEN = StorageError("EIO: input/output error")
 
 
 def behind(change: MembershipChange = LEAVE, finished: bool = False) -> MembershipCluster:
-    """A plan has begun, or passed, and `LAGGARD` has not heard of it: it connects again this moment."""
+    """Return a cluster in which `LAGGARD` reconnects just now, after missing the start of a plan, or all of it."""
     cluster = MembershipCluster(5)
     cluster.stock()
     if change.by:
@@ -82,7 +82,7 @@ def test_a_coordinator_that_is_behind_does_what_it_was_asked_without_an_error(wh
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("what", ["get", "put"])
 def test_a_forward_to_a_node_that_coordinates_no_more_is_placed_anew(what: str) -> None:
-    """The sender has missed a whole plan, and hands requests to replicas that have been relieved."""
+    """The sender has missed a whole plan, and forwards requests to former replicas."""
     cluster = behind(change=MembershipChange("replace", "n5", by="n6"), finished=True)
     answers: list[Any] = []
     for key in KEYS:
@@ -152,7 +152,7 @@ def test_a_disk_that_fails_at_the_ledger_fences_the_node(where: str) -> None:
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_no_vote_leaves_a_node_before_it_is_durable(number: int) -> None:
-    """Neither the proposer's own nor another's."""
+    """This holds for the proposer's own vote and for those of others."""
     cluster = MembershipCluster(3)
     cluster.kill(3)
     engine = cluster.engines[number]

@@ -15,11 +15,11 @@ from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 STARTS_AFTER_MS = 3_000
-"""Until the newcomer has opened its store."""
+"""The time that the joining node takes to open its store."""
 
 
 class SlowStarts(MembershipCluster):
-    """Newcomers take their time from when they are joined until they serve."""
+    """A cluster whose joining nodes take a while to start serving."""
 
     starting = 0
     """The newcomer that has been told that it is joined, and is opening its store."""
@@ -41,7 +41,7 @@ def invited(number: int = 2) -> SlowStarts:
 
 
 def write_while(cluster: SlowStarts, goes_on: Callable[[], bool]) -> int:
-    """Write and read, one key after the other, as long as `goes_on()`; gives how often."""
+    """Write and read one key after another while `goes_on()`, and return the number of keys."""
     count = 0
     while goes_on():
         key = KEYS[count % len(KEYS)]
@@ -85,7 +85,7 @@ def test_a_newcomer_that_never_connects_has_its_plan_taken_back() -> None:
 
 
 def test_a_newcomer_that_dies_later_is_named_with_the_way_out(caplog: pytest.LogCaptureFixture) -> None:
-    """A write may be on it by then, so the operator decides."""
+    """The joining node may hold a write by then, so only the operator may abort."""
     cluster = invited()
     cluster.run_until(lambda: cluster.starting == 2, "it is told")
     cluster.in_haste = False

@@ -10,7 +10,7 @@ from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 
 def survivor() -> MembershipCluster:
-    """One of three is left."""
+    """Return a cluster of three in which only one member is left."""
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.kill(2)

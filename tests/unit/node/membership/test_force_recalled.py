@@ -1,7 +1,6 @@
-"""A majority is lost for good, and the survivors are members that once had no memory: of a new cluster, or wiped.
+"""Forcing a ring when the survivors once had no record of votes, because the cluster was new or they were wiped.
 
-With two survivors the one that forces and the other make a majority of themselves; from three on the others have to
-vote as well, or the forced plan stays in its first stage for ever.
+With three or more survivors, those must regain their votes, or the forced plan never leaves its first stage.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ def memories(cluster: MembershipCluster) -> set[Memory]:
 
 
 def change(cluster: MembershipCluster, ttl: int) -> None:
-    """A decision, by which the ring gets its next version."""
+    """Change a bucket's TTL, to advance the ring by one version."""
     answer = cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": f"{ttl}"}, reply))
     assert isinstance(answer, Admin)
     version = cluster.nodes[1].ring().version
@@ -40,7 +39,7 @@ def change(cluster: MembershipCluster, ttl: int) -> None:
 
 
 def force(cluster: MembershipCluster, lost: tuple[int, ...]) -> None:
-    """1 forces the ring without those who are `lost`, which are killed, and it comes to its end."""
+    """Kill the `lost` members, force them out through member 1, and wait for the plan to finish."""
     for number in lost:
         cluster.kill(number)
     names = [f"n{number}" for number in lost]
@@ -109,7 +108,7 @@ def test_two_forces_of_which_the_others_hear_at_once() -> None:
 
 
 def written_by_an_earlier_release(cluster: MembershipCluster, number: int) -> None:
-    """Restart the node upon its ledger without the fields that say when its memory came back."""
+    """Restart the node with a ledger that lacks the fields on when it recovered its votes."""
     cluster.kill(number)
     state = LedgerState(chain_of(cluster, number).ring, Memory.RECOVERED)
     fields = msgspec.msgpack.decode(msgspec.msgpack.encode(state))[:4]

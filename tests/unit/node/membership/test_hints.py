@@ -11,7 +11,7 @@ from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 AWAY = 2
-"""A home that is down."""
+"""A replica that is down."""
 LEAVER = 5
 REPLACE = MembershipChange("replace", "n5", by="n6")
 """Only n6 is new anywhere, so nothing waits for `AWAY`."""
@@ -74,7 +74,7 @@ def test_a_leaver_hands_over_what_it_kept_before_it_ends() -> None:
 
 @pytest.mark.extended
 def test_a_leaver_does_not_wait_for_a_home_that_stays_away() -> None:
-    """The other replicas of the key take what it kept: it holds the only copy that is not theirs."""
+    """The leaver delivers its hints to the key's other replicas instead."""
     cluster = with_hints()
     replaced(cluster)
     cluster.run_until(lambda: LEAVER not in cluster.hints(), "they are handed over")
@@ -101,7 +101,7 @@ def test_a_leaver_that_is_killed_on_its_way_out_goes_on_when_it_is_started_again
 
 @pytest.mark.extended
 def test_the_only_copy_of_a_write_leaves_with_nobody() -> None:
-    """Acknowledged with W=1 by the leaver as a fallback, for homes of which one stays away."""
+    """The leaver acknowledged the write with W=1 as a fallback, and one of the key's replicas stays down."""
     cluster = MembershipCluster(5)
     keys = [
         key for key in KEYS if LEAVER in cluster.preference_list(key)[1] and AWAY in cluster.preference_list(key)[0]
@@ -113,7 +113,7 @@ def test_the_only_copy_of_a_write_leaves_with_nobody() -> None:
     for key in keys:
         assert isinstance(cluster.put(LEAVER, key, b"only here", w=1), PutResult)
     hints = cluster.hints()[LEAVER]
-    # What was kept for the homes that are up is lost with a sector of the disk: the hint for the one away is left.
+    # Lose the hints for the reachable replicas, as a bad sector would. Only the hint for the absent one remains.
     cluster.nodes[LEAVER].storage.commits.flush()
     for place in [place for place in cluster.engines[LEAVER].data if place[0].name == "HINTS"]:
         if int.from_bytes(place[1][:2], "big") != AWAY:
@@ -132,7 +132,7 @@ def test_the_only_copy_of_a_write_leaves_with_nobody() -> None:
 
 @pytest.mark.slow
 def test_a_leaver_keeps_what_its_home_refuses() -> None:
-    """The home is there, and its disk takes nothing for the moment."""
+    """The replica is reachable, but its disk accepts no writes for now."""
     cluster = with_hints()
     kept = cluster.hints()[LEAVER][AWAY]
     cluster.wait_to_join(6)

@@ -1,4 +1,4 @@
-"""Joining: a node that waits becomes a member, is filled, and the others clear out what they keep no more."""
+"""Joining: a candidate becomes a member and bootstraps, and the others delete the partitions that they gave up."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""What comes late: a sync, an announcement, an answer about an older ring, a leaver that is away. Each was found by a
-simulation once, as a change that never ended, or a write that was gone."""
+"""Late events must neither stall a plan nor lose a write: a sync, an announcement, an old answer, an absent leaver."""
 
 from __future__ import annotations
 
@@ -152,7 +151,7 @@ def test_a_member_whose_memory_a_forced_ring_outran_recalls_anew() -> None:
 
 
 def test_who_abstains_votes_when_all_are_quiet_at_one_time_and_not_by_turns() -> None:
-    """What one said a moment ago, while another was counting votes, is no reason to vote now."""
+    """A voter's earlier answer does not count if another voter was counting votes at that time."""
     cluster = decided(3)
     transmit = cluster.transmit
     counting = 0

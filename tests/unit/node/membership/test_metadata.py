@@ -1,4 +1,4 @@
-"""Cluster metadata: what is decided travels unharmed, and what cannot be is refused with the reason."""
+"""Cluster metadata survives encoding unchanged, and invalid metadata is refused with a reason."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ def test_readers_see_the_side_that_is_read() -> None:
 
 
 def test_who_votes_is_who_is_read_and_lives() -> None:
-    """A joiner that dies holds up nobody's vote on aborting its plan."""
+    """A joining node that dies cannot block the vote to abort its plan."""
     ring = ring_of(4)
     first = start(ring, plan_replace(ring, [2], [member(5)], QUORUMS))
     assert voters(ring) == voters(first) == (1, 2, 3, 4)

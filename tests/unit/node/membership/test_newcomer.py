@@ -78,7 +78,7 @@ def test_a_plan_that_waits_for_a_dead_newcomer_is_taken_back(after_ms: int) -> N
 
 @pytest.mark.extended
 def test_a_newcomer_whose_disk_was_lost_is_filled_once_more() -> None:
-    """What it said of itself in its former incarnation is not believed."""
+    """Its reports from before the loss must not be believed."""
     cluster = killed_in(Stage.READ_OLD, 5)
     cluster.wipe(4)
     cluster.world.run(3_000)
@@ -104,7 +104,8 @@ def said_filled(cluster: MembershipCluster, listener: int) -> bool:
 
 @pytest.mark.extended
 def test_what_a_wiped_newcomer_had_said_does_not_move_the_plan_on() -> None:
-    """It had said that it is filled, and gossip still tells so; its disk is lost before the next stage."""
+    """The node had reported a finished bootstrap, which gossip still shows, and loses its disk before the next
+    stage."""
     cluster = entered()
     cluster.in_haste = False
     cluster.run_until(lambda: any(said_filled(cluster, number) for number in (1, 2, 3)), "it is filled", step_ms=1)
@@ -113,7 +114,7 @@ def test_what_a_wiped_newcomer_had_said_does_not_move_the_plan_on() -> None:
     blocked = (GossipSyn, GossipDigest, GossipStates, TreeRoots)
 
     def without_news(sender: int, target: int, message: PeerMessage) -> None:
-        """It is not filled, and gossip does not tell so: others pass on what it said before."""
+        """Keep the node from bootstrapping, and keep gossip from correcting its old report."""
         if not (4 in (sender, target) and isinstance(message, blocked)):
             transmit(sender, target, message)
 
@@ -145,7 +146,7 @@ def test_it_is_filled_when_that_is_durable_and_not_before() -> None:
 
 
 def test_a_write_during_a_plan_needs_w_of_both_sides() -> None:
-    """Strict, acknowledged by two of the side before and one of the side after, it is not confirmed yet."""
+    """A strict write with two acknowledgements from the old side and one from the new side has not succeeded yet."""
     cluster = entered()
     node = cluster.nodes[1]
     for key in KEYS:

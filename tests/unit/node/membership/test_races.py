@@ -1,4 +1,4 @@
-"""Changes at once, and proposers that die: one history, each change once or not at all."""
+"""Concurrent changes and dying proposers: there is one history, and each change happens at most once."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 
 STEPS = range(1, 14)
-"""The messages of a proposer among three: two questions, two more to vote, two announcements, and some beyond."""
+"""Covers all messages of a proposer among three voters (prepares, accepts and announcements), and a few more."""
 
 
 def test_of_two_plans_at_once_the_second_is_refused_while_the_first_is_under_way() -> None:
@@ -100,7 +100,7 @@ def kill_after(cluster: MembershipCluster, number: int, messages: int) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("messages", STEPS)
 def test_the_proposer_dies_after_each_of_its_messages(messages: int) -> None:
-    """The plan goes to its end, or was never begun; the same at everybody, and when it comes back as well."""
+    """The plan either finishes or never begins, and all members agree on which, including the restarted proposer."""
     cluster = MembershipCluster(4)
     cluster.stock()
     change = MembershipChange("leave", "n4")
@@ -127,7 +127,7 @@ def test_the_proposer_dies_after_each_of_its_messages(messages: int) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("messages", STEPS)
 def test_the_proposer_of_a_stage_dies_after_each_of_its_messages(messages: int) -> None:
-    """Of every stage, whoever it was that proposed it: the others finish the plan."""
+    """Whichever stage's proposer dies, the others finish the plan."""
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.begin(2, MembershipChange("leave", "n5"))
@@ -141,7 +141,8 @@ def test_the_proposer_of_a_stage_dies_after_each_of_its_messages(messages: int) 
 
 
 def deaf_and_once_only(monkeypatch: pytest.MonkeyPatch, cluster: MembershipCluster) -> list[int]:
-    """n1 gets no votes, and whatever it wants makes sense once only. Returns the versions upon which it was tried."""
+    """Drop all votes for n1, and give it a change that is valid only once. Returns the versions on which it was
+    tried."""
     decisions = cluster.nodes[1].ring_service.decisions
     genuine, transmit = decisions.decide, cluster.transmit
     tried: list[int] = []
@@ -168,9 +169,7 @@ def deaf_and_once_only(monkeypatch: pytest.MonkeyPatch, cluster: MembershipClust
 def test_a_change_that_another_proposer_brings_to_its_end_is_not_called_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """n1's votes do not come back to it; n2, which wants something else, finds the proposal voted for and has it
-    decided. n1 then tried once more, upon the very ring that it had asked for, where the change made no sense any
-    more: it called refused what was done."""
+    """n1 receives no votes, and n2 completes n1's proposal. n1 must report success, and not apply its change again."""
     cluster = MembershipCluster(3)
     tried = deaf_and_once_only(monkeypatch, cluster)
     answers: dict[int, Admin | Failure] = {}
@@ -186,9 +185,8 @@ def test_a_change_that_another_proposer_brings_to_its_end_is_not_called_refused(
 def test_a_change_is_done_when_the_ring_with_it_is_durable_and_not_refused_meanwhile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As above, and n1's disk is slow: it has heard of its own ring and does not go by it yet. There it tried once
-    more, and called refused what was done. It must not call it done either: a crash would take that ring from it, and
-    what it shows is still the one before."""
+    """n2 completes n1's proposal while n1's disk is slow. n1 must report success only once that ring is durable on
+    it."""
     cluster, answers = MembershipCluster(3), list[Admin | Failure]()
     tried = deaf_and_once_only(monkeypatch, cluster)
     cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, answers.append)
@@ -208,7 +206,8 @@ def test_a_change_is_done_when_the_ring_with_it_is_durable_and_not_refused_meanw
 
 
 def test_a_change_that_the_disk_does_not_take_once_it_was_decided_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The ring with it was heard of, and then the disk failed: this node does not go by it, and others do."""
+    """n1 hears that its change was decided, and then its disk fails. The other members use the new ring, and n1 does
+    not."""
     cluster, answers = MembershipCluster(3), list[Admin | Failure]()
     deaf_and_once_only(monkeypatch, cluster)
     cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, answers.append)
@@ -225,8 +224,8 @@ def test_a_change_that_the_disk_does_not_take_once_it_was_decided_is_unknown(mon
 
 
 def test_a_change_that_was_decided_and_changed_again_is_not_made_once_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    """n1 hears nothing of its own proposal, nor that others had it decided, until a later change has followed it: to
-    make the first change once more would undo the later one (found by the simulator)."""
+    """n1 misses both the decision on its proposal and a later change. Applying its change again would undo the later
+    one."""
     cluster = MembershipCluster(3)
     transmit = cluster.transmit
     deaf_to: tuple[type[PeerMessage], ...] = (Assent,)

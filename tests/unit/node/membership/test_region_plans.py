@@ -244,7 +244,7 @@ def test_a_region_that_gives_a_bucket_up_still_finds_what_it_has_acknowledged() 
     for key in KEYS:
         assert isinstance(cluster.put(US[0], key, b"value"), PutResult)
     cluster.kill(US[0])  # With the hints for eu.
-    cluster.kill(EU[2])  # So us cannot hand over what it keeps no more.
+    cluster.kill(EU[2])  # This keeps us from handing over the partitions that it gave up.
     cluster.heal(introduced=True)
     set_bucket(cluster, b"b", regions="eu")
     while not cluster.steady():

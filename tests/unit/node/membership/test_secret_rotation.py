@@ -1,4 +1,4 @@
-"""Changing the cluster's secrets: what the members decide, whom they wait for, and who is not sent the new ones."""
+"""Rotating the cluster's secrets: the two decisions, the nodes that they wait for, and those that get no new secret."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def test_a_node_that_was_joined_is_sent_them() -> None:
 
 
 def test_who_has_left_is_disconnected_by_a_node_that_missed_the_beginning() -> None:
-    """It learns of the whole rotation at once: one pair before, and one pair after."""
+    """The node learns of the whole rotation at once, and never sees a ring with both pairs."""
     cluster = MembershipCluster(5)
     cluster.begin(1, MembershipChange("leave", "n5"))
     cluster.run_until(lambda: all(5 not in cluster.nodes[n].view.names for n in (1, 2, 3, 4)), "it has left")

@@ -1,4 +1,4 @@
-"""How a ring that was decided reaches those who did not hear of it, and what background work may not do meanwhile."""
+"""How a decided ring reaches the members that missed it, and what background work must not do during a plan."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_the_one_that_leaves_is_told_by_whoever_decided_it() -> None:
 
 @pytest.mark.extended
 def test_sweeps_take_nothing_away_while_a_plan_is_under_way() -> None:
-    """Rule D: who owned a partition may be read until the very end."""
+    """Rule D of `plans.advance`: an old replica may be read until the plan has ended."""
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.wait_to_join(4)
@@ -85,7 +85,7 @@ def test_sweeps_take_nothing_away_while_a_plan_is_under_way() -> None:
 
 @pytest.mark.extended
 def test_what_is_left_over_from_one_plan_stays_during_the_next() -> None:
-    """Whoever is asked about it may be about to give it away again."""
+    """A node that confirms holding the records might be about to give them up in the new plan."""
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.wait_to_join(4)
@@ -101,7 +101,7 @@ def test_what_is_left_over_from_one_plan_stays_during_the_next() -> None:
     cluster.run_until(lambda: 4 in cluster.nodes, "it enters")
     cluster.until_steady()
     before = {number: cluster.held(number) for number in cluster.nodes}
-    lost.append(TreeRoots)  # Nobody gets filled.
+    lost.append(TreeRoots)  # No replica can bootstrap.
     cluster.begin(1, MembershipChange("weight", "n4", weight=2))
     cluster.world.run(12_000)  # What was asked before is given up.
     lost.remove(HoldsAsk)

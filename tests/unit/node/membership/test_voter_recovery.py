@@ -1,4 +1,4 @@
-"""A member that lost its disk serves nothing until it is told how the cluster stands, and then by the newest ring."""
+"""A member that has lost its disk serves nothing until it has learned the newest ring."""
 
 from __future__ import annotations
 

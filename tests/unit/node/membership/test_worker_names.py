@@ -32,7 +32,7 @@ def workers_of(hosts: int, each: int) -> list[Member]:
 
 
 def hosts_of(ring: StagedRing, n: int = 3) -> set[int]:
-    """On how many hosts the replicas of a partition lie, for all partitions."""
+    """Return the numbers of distinct hosts that the partitions' replicas are on."""
     lists, host = PreferenceLists(ring), {one.number: one.host for one in ring.members}
     return {len({host[number] for number in lists.replicas(partition, n)}) for partition in range(ring.partitions)}
 

@@ -1,5 +1,5 @@
-"""Messages between nodes that once raised something else than `PeerError`, or did lasting harm, and a share of what
-`quorate_testing.fuzz` sends."""
+"""Invalid messages between nodes raise `PeerError` and do no lasting harm. Includes a sample of the fuzzer's
+messages."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from tests.unit.small_cluster import SmallCluster
 A = 1 << 48 | 5
 GOOD = encode_record(Record({A: 1}, [Sibling(A, 1, 5 << 16, b"v")]))
 LATE = encode_record(Record({A: 2**63 - 1}, [Sibling(A, 2**63 - 1, 2**63 - 1, b"v", kind=2**62)]))
-"""With numbers that leave no room for later ones."""
+"""A record whose counters leave no room for later versions."""
 TORN = encode_record(Record({}, [Sibling(A, 1, 5 << 16, b"v")]))
 KEY = b"\x00\x01\x01bk"
 RING = RingValue("ab" * 16, 0, 2, (1, 2, 3), b"\x80")
@@ -89,7 +89,7 @@ def test_what_no_node_sends_costs_the_connection_and_nothing_else(message: PeerM
 
 
 def write_of(cluster: SmallCluster, key: bytes, body: bytes, **changes: Any) -> Write:
-    """A write as a coordinator sends it, upon what node 1 holds."""
+    """Return a `Write` that builds on the record that node 1 holds."""
     bucket = cluster.nodes[1].view.bucket(b"b")
     partition, _ = cluster.nodes[1].coordinator.place(bucket, b"b", key)
     stored_key = partition.to_bytes(2, "big") + b"\x01b" + key
@@ -100,7 +100,7 @@ def write_of(cluster: SmallCluster, key: bytes, body: bytes, **changes: Any) -> 
 @pytest.mark.parametrize("body", [b"", b"\xc0", b"\x92\x80\x91\x90", TORN, GOOD + b"\x00"])
 @pytest.mark.parametrize("compared", [False, True])
 def test_what_is_no_record_replaces_none(body: bytes, compared: bool) -> None:
-    """Not even where the replica holds just what the coordinator built on, and has nothing to compare."""
+    """This holds even on the fast path, where the replica has exactly the record that the coordinator built on."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v", w=3)
     cluster.world.run(10)
@@ -139,7 +139,7 @@ def test_a_record_at_the_end_of_all_numbers_can_still_be_replaced(conflicts: str
 
 
 def test_a_stored_record_that_cannot_be_read_counts_as_lost() -> None:
-    """An earlier release may have taken anything."""
+    """An older release may have stored an invalid record."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v", w=3)
     cluster.world.run(10)
@@ -186,7 +186,7 @@ def test_a_stored_key_that_is_none_stops_no_background_work(key: bytes) -> None:
 
 @pytest.mark.parametrize("request_", [KeysRequest(b"b", b"k" * 4_097), KeysRequest(b"b", cursor="A" * 5_600)])
 def test_no_client_makes_a_node_send_what_its_peers_refuse(request_: KeysRequest) -> None:
-    """It would cut the connections between nodes, whoever sends it."""
+    """Otherwise any client could make the nodes disconnect from each other."""
     cluster = SmallCluster(size=4)
     cluster.call(lambda reply: cluster.nodes[1].keys(request_, reply))
     assert not [message for _, _, message in cluster.sent if isinstance(message, Scan)]

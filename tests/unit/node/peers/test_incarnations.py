@@ -27,7 +27,7 @@ N2 = Own(2, [100, 200, 300], HOUR, {}, connected=True)
 
 
 def verdict(greeting: Greeting, own: Own = N2, incarnation: int = 10, sent: int = 0) -> Verdict:
-    """Of n2 about n1."""
+    """Return n2's verdict on a greeting from n1."""
     return judge(own, 1, incarnation, greeting, sent)
 
 
@@ -37,7 +37,7 @@ def knows(**changes: object) -> Own:
 
 @pytest.mark.parametrize("met", [[], [300], [200, 300], [100], [40, 50, 100]])
 def test_a_peer_that_knows_no_incarnation_that_this_store_has_forgotten_is_fine(met: list[int]) -> None:
-    """Incarnations older than the first one that is remembered were forgotten in good order."""
+    """Incarnations before the oldest remembered one were dropped on purpose, and prove nothing."""
     assert verdict(Greeting(0, {}, met)) is Verdict.FINE
 
 

@@ -1,4 +1,4 @@
-"""Newcomers: a peer that no ring has reads and changes nothing, and its ring is checked if that is possible."""
+"""A peer that is in no ring reads and writes nothing, and a ring that it brings is verified where possible."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NOBODY = 99
 
 
 class Intruder(MembershipCluster):
-    """With somebody who has a membership key, but whom no member knows. What it is sent is in `answers`."""
+    """A cluster with an unknown peer that has the membership key. Messages to that peer are collected in `answers`."""
 
     def connect_intruder(self, number: int = 1) -> None:
         self.nodes[number].on_connected(NOBODY)
@@ -39,7 +39,7 @@ class Intruder(MembershipCluster):
             super().transmit(sender, target, message)  # type: ignore[arg-type]
 
     def forged(self) -> RingValue:
-        """A ring with the intruder in it, such as nobody has decided."""
+        """Return a ring that contains the intruder, and that was never decided."""
         base = self.nodes[1].rings.chain.confirmed
         metadata = of_value(base)
         members = [*metadata.ring.members, replace(member(NOBODY), number=NOBODY)]

@@ -1,7 +1,5 @@
-"""Silence: who owes answers and says nothing is passed over within tens of milliseconds, and nothing worse happens.
-
-Until a stopped node was suspected, a share of all reads waited for it.
-"""
+"""Reads avoid a peer that has stopped responding within tens of milliseconds, and nothing else changes for that
+peer."""
 
 from __future__ import annotations
 
@@ -18,7 +16,7 @@ from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import Ports, SmallCluster, World
 
 NOTICED_MS = SILENT_MS + (AGED_TICKS + 1) * TICK_MS
-"""At the latest so long after it stopped answering a peer under load is known to be silent."""
+"""The longest time until a stopped peer under load is known to be silent."""
 
 
 # --- the judgement ---
@@ -65,7 +63,7 @@ def test_who_works_for_a_moment_in_every_hundred_milliseconds_is_not_trusted_wit
     silence = Silence()
     trusted = 0
     for now_ms in range(1_000, 3_000, 10):
-        quiet_ms = float(now_ms % 100)  # It speaks once in a hundred, and always owes.
+        quiet_ms = float(now_ms % 100)  # The peer responds once every 100 ms, and always owes an answer.
         silence.judge({2: quiet_ms} if quiet_ms else {}, {}, 4, float(now_ms))
         trusted += 2 not in silence.peers
     assert trusted == 2, "until it is known for the first time"
@@ -112,7 +110,7 @@ def without_hedges(cluster: SmallCluster) -> None:
 
 
 def start_reads(cluster: SmallCluster, count: int, every_ms: float = 1.0) -> list[float]:
-    """Reads at node 1, one after the other; gives the list that their latencies go to."""
+    """Start `count` reads at node 1, and return the list that will receive their latencies."""
     latencies: list[float] = []
     for _ in range(count):
         begin_ms = cluster.world.now_ms
@@ -145,7 +143,7 @@ def test_reads_avoid_a_peer_that_fell_silent_and_those_in_flight_ask_another() -
 
 
 def test_without_tokens_reads_in_flight_wait() -> None:
-    """Speculation is paid for, whatever the reason for it."""
+    """Extra reads count against the hedging budget, even when silence causes them."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(1_000)

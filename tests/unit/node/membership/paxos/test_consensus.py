@@ -1,4 +1,4 @@
-"""Ring consensus, one rule at a time: what leaves when, who counts, what is adopted, and who must abstain."""
+"""The ring's Paxos, one rule at a time: when replies may leave, which votes count, and which rings are adopted."""
 
 from __future__ import annotations
 
@@ -296,7 +296,7 @@ def test_two_joins_at_once_both_come_to_pass() -> None:
     four = decide(chains, 1, ring(2, (1, 2, 3, 4)))
     assert decide(chains, 2, ring(2, (1, 2, 3, 5))) == four, "the second attempt finishes the first one's"
     save(chains[2].learn(four))
-    # The joiner knows nothing yet, and has a vote already: it is told with the question.
+    # The joining node is already a voter, and receives the base ring together with the question.
     assert decide(chains, 2, ring(3, (1, 2, 3, 4, 5))).voters == (1, 2, 3, 4, 5)
 
 

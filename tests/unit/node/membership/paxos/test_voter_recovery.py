@@ -1,4 +1,4 @@
-"""Lost memory, one rule at a time: who must abstain, who votes again at once, and how a new cluster comes to vote."""
+"""Voters that have lost their disks, one rule at a time: which must abstain, and how a new cluster starts to vote."""
 
 from __future__ import annotations
 
@@ -50,7 +50,8 @@ def test_without_recollection_no_number_of_rings_brings_the_vote_back() -> None:
 
 
 def test_a_wiped_voter_does_not_believe_a_peer_that_lags() -> None:
-    """It voted upon ring 2, lost that, and hears of ring 1 first: to abstain on ring 1 alone would be too little."""
+    """The voter voted on top of ring 2, lost its disk, and first hears of ring 1. Abstaining only there would be
+    unsafe."""
     one, two = ring(1), ring(2)
     chains = {number: chain(number, one) for number in (1, 2, 3)}
     assert decide(chains, 1, two) == two
@@ -79,7 +80,7 @@ def test_as_many_must_remember_as_meet_every_majority(voters: int, needed: int) 
 
 
 def founded(voters: tuple[int, ...] = (1, 2, 3)) -> dict[int, RingChain]:
-    """A new cluster: nobody remembers anything, and one after the other finds out that nobody else does."""
+    """Return the voters of a new cluster, each of which has found out that no other voter remembers anything."""
     one = ring(1, voters)
     chains = {number: chain(number, one, Memory.LOST) for number in voters}
     for number in voters:
@@ -113,7 +114,7 @@ def test_a_cluster_is_not_taken_for_new_before_all_others_have_said_that_they_re
 
 
 def test_a_wiped_voter_votes_at_once_when_all_others_remember_and_nothing_is_under_way() -> None:
-    """Or it would have no vote until the ring changes next, and the next loss would be that of a majority."""
+    """Otherwise it would have no vote until the next ring, and one more lost disk would cost the majority."""
     one, two = ring(1), ring(2)
     chains = {number: chain(number, one) for number in (2, 3)}
     save(chains[3].on_prepare(2, rc.Prepare(one.id, Ballot(4, 2))))
@@ -143,7 +144,7 @@ def test_a_voter_that_abstains_is_asked_and_asks_until_all_are_quiet() -> None:
 
 
 def test_a_member_without_a_vote_recollects_as_well() -> None:
-    """A newcomer that lost its disk while its plan was under way: it asks all voters."""
+    """A joining node that lost its disk during its plan is no voter, but still asks all voters."""
     one = ring(1)
     wiped = chain(9, one, Memory.LOST)
     chains = [chain(number, one) for number in (1, 2, 3)]
@@ -152,7 +153,7 @@ def test_a_member_without_a_vote_recollects_as_well() -> None:
 
 
 def test_members_that_were_all_set_back_to_the_midst_of_a_vote_come_to_vote() -> None:
-    """As in a new cluster: whoever waited for the votes of then to be settled would wait for ever."""
+    """They must behave like a new cluster, or each would wait forever for the old votes to be settled."""
     one = ring(1)
     chains = {number: chain(number, one) for number in (1, 2, 3)}
     for number in (1, 2):
@@ -202,7 +203,7 @@ def test_a_second_attempt_ends_the_first() -> None:
 
 
 def test_a_ballot_of_an_earlier_incarnation_is_not_used_again() -> None:
-    """What was asked under it may still be on its way to somebody."""
+    """Messages under that ballot may still be in flight."""
     chains = founded()
     save(chains[3].on_prepare(1, rc.Prepare(ring(1).id, Ballot(7, 1))))
     wiped = chain(1, ring(1), Memory.LOST)
@@ -252,7 +253,7 @@ def test_a_recollection_upon_a_ring_that_was_left_changes_nothing() -> None:
 
 
 def test_a_forced_ring_is_recalled_anew() -> None:
-    """No majority tells what was forced: the voter may have known that ring, and voted upon it, before its loss."""
+    """A forced ring may predate the loss of the disk, so the voter may have voted on top of it."""
     wiped = chain(1, ring(1), Memory.RECOVERED)
     memories = []
     for following in (ring(2), ring(3, forced=1)):
@@ -266,7 +267,7 @@ def forced_upon(base: RingValue, voters: tuple[int, ...], forces: int = 1) -> Ri
 
 
 def test_a_forced_ring_may_be_forgotten_where_not_all_have_answered() -> None:
-    """1 gave up 6, and 2 voted upon that, was wiped, and finds three that never heard of it."""
+    """Member 1 forces out member 6. Member 2 votes on top of that ring, is wiped, and meets three that never saw it."""
     one = ring(1, (1, 2, 3, 4, 5, 6))
     forced = forced_upon(one, (1, 2, 3, 4, 5))
     wiped = chain(2, one, Memory.LOST)

@@ -38,7 +38,7 @@ def vote(voter: RingChain, base: RingValue, ballot: Ballot, value: RingValue) ->
 
 
 def decide(chains: dict[int, RingChain], number: int, value: RingValue) -> RingValue:
-    """One attempt over a perfect network; nobody is told of its end."""
+    """Run one attempt over a perfect network, without announcing the result."""
     proposer: Proposer = save(chains[number].begin(value))
     questions = proposer.start()
     while proposer.outcome is None:

@@ -1,4 +1,4 @@
-"""Regions come and go as a whole, each by one plan."""
+"""A whole region joins or leaves in a single plan."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def names(cluster: MembershipCluster) -> list[str]:
 
 
 def with_waiting_region() -> MembershipCluster:
-    """Three members in eu with data, and three nodes in us that wait."""
+    """Return a cluster with data on three members in eu, and three candidates in us."""
     cluster = MembershipCluster(3, regions=["eu"])
     cluster.stock()
     for index in (6, 4, 5):

@@ -17,7 +17,7 @@ from tests.unit.bootstrap_cluster import come_back_empty, stocked
 
 
 def cluster(hosts: str, table: BucketTable) -> ClusterMetadata:
-    """`hosts`: the host of each member, as one letter."""
+    """Return metadata with one member for each letter in `hosts`. The letter names the member's host."""
     members = [msgspec.structs.replace(member(number), host=host) for number, host in enumerate(hosts, start=1)]
     return ClusterMetadata(staged(create_ring("c" * 32, members, 16)), table)
 

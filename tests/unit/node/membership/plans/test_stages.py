@@ -104,7 +104,7 @@ def test_a_change_that_moves_no_replica_is_one_version() -> None:
 
 
 def test_owners_that_move_where_all_are_replicas_go_through_stages_all_the_same() -> None:
-    """With n = 3 nothing moves in three nodes; but somebody may make a bucket with n = 1 at any time."""
+    """With n=3, nothing moves among three nodes, but a bucket with n=1 may be created at any time."""
     ring = ring_of(3)
     plan = plan_weight(ring, [2], 2, [DEFAULT])
     assert plan.moves and plan.copied == {3: 0}
@@ -288,7 +288,7 @@ def test_a_newcomer_is_compared_with_everybody_in_reach_and_waits_for_enough() -
 
 @pytest.mark.parametrize("n", [1, 2, 3, 4, 5])
 def test_a_copy_is_filled_when_it_has_every_write_that_is_left(n: int) -> None:
-    """For every W, all sets of replicas that lost their copies, and all that a write may be on."""
+    """Tries every W, every set of replicas that lost their copies, and every set that may hold a write."""
     replicas = tuple(range(1, n + 1))
     subsets = [chosen for size in range(n + 1) for chosen in combinations(replicas, size)]
     for w in replicas:
@@ -358,7 +358,7 @@ def joint_put(strict: bool, dead: tuple[int, ...]) -> int:
 
 
 def joint_put_of_four(dead: tuple[int, ...]) -> int:
-    """The same of four nodes, all of which are homes; those that are dead are known to be."""
+    """Return the verdict of such a put among four nodes that are all replicas. The `dead` ones are known to be down."""
     placed = JointPlacements(chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
     assert placed.fallbacks == ()
     tally = JointPutTally(

@@ -1,4 +1,4 @@
-"""What may follow what: buckets' n, r and w change by a plan, and more hosts bring more copies."""
+"""The next metadata: a bucket's n, r and w change only by a plan, and more hosts raise the default n."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def cluster(size: int, table: BucketTable | None = None) -> ClusterMetadata:
 
 
 def joined(present: ClusterMetadata, newcomer: Member) -> ClusterMetadata:
-    """The ring that begins its plan."""
+    """Return the metadata that begins the plan in which `newcomer` joins."""
     return started(present, *plan_with_copies(present, lambda quorums: plan_join(present.ring, [newcomer], quorums)))
 
 

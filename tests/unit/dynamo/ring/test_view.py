@@ -1,0 +1,27 @@
+"""On a steady ring in one region, the paper's view and that of a full node give the same answers."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.ring.view import BucketView, Placement, fixed_view
+from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.view import NodeView
+from tests.unit.dynamo.ring.staged_rings import ring_of
+
+TABLE = BucketTable().changed(b"single", {"n": "1"}).changed(b"wide", {"n": "5", "conflicts": "lww"})
+
+
+def described(view: BucketView) -> object:
+    properties = {name: getattr(view, name) for name in BucketView.__slots__ if name != "placements"}
+    return properties, [{name: getattr(one, name) for name in Placement.__slots__} for one in view.placements]
+
+
+@pytest.mark.parametrize("members", [1, 3, 7])
+@pytest.mark.parametrize("bucket", [b"unset", b"single", b"wide"])
+def test_a_fixed_view_places_keys_as_a_full_node_does(members: int, bucket: bytes) -> None:
+    ring = ring_of(members)
+    plain, full = fixed_view(1, ring, TABLE), NodeView(1, ClusterMetadata(ring, TABLE))
+    assert described(plain.bucket(bucket)) == described(full.bucket(bucket))
+    assert plain.quorums == full.quorums
