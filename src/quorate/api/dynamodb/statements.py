@@ -74,7 +74,7 @@ def _parsed(request: Document, in_transaction: bool = False) -> Statement:
         raise invalid("EXISTS can only be used in ExecuteTransaction write requests.")
     if statement.returning != "NONE" and in_transaction:
         raise invalid("RETURNING clause is not supported in ExecuteTransaction.")
-    names = checked_request(_NAMES, {"TableName": statement.table, "IndexName": statement.index})
+    names = checked_request(_NAMES, {"TableName": statement.table, "IndexName": statement.index_name})
     return statement._replace(table=names["TableName"])
 
 
@@ -85,7 +85,7 @@ def _capacity_in(reply: Document) -> Document:
 async def _single(call: Call, request: Document, statement: Statement) -> _Single:
     """Translate a statement that must name a whole primary key. Raises `TableError`."""
     verb = statement.verb
-    if statement.index is not None:
+    if statement.index_name is not None:
         raise invalid("Reads of an index are only supported by ExecuteStatement with SELECT")
     table = await (call.readable if verb in ("SELECT", "EXISTS") else call.writable)(statement.table)
     exists = syntax.Call("attribute_exists", (syntax.Path((table.key_schema[0].name,)),))
@@ -129,7 +129,7 @@ async def _read_single(session: Session, request: Document, single: _Single) -> 
 
 async def _select(call: Call, request: Document, statement: Statement) -> Document:
     clauses, start = Clauses(statement.where, projection=statement.projection, is_flat=True), _start_of(request)
-    named = request if statement.index is None else {**request, "IndexName": statement.index}
+    named = request if statement.index_name is None else {**request, "IndexName": statement.index_name}
     table, index = await queries.target_of(call, named, clauses, start)
     descending, reverse = statement_keys.directions((index or table).schema, statement.where, statement.order)
     if index is None and start is None and statement_keys.single_key(table, statement.where):
@@ -210,7 +210,7 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
             return await _read_single(session, entries[at], singles[at])
         return await items.apply_write(call._replace(session=session), write)
 
-    consumed = []
+    consumed: list[Document] = []
     for at, result in zip(singles, await batches.try_each(call, list(singles), run), strict=True):
         if isinstance(result, Exception):
             responses[at]["Error"] = _batch_error(result)

@@ -59,12 +59,12 @@ def queries_of(table: Table, index: Index | None, where: Node | None, descending
         raise invalid(f"A statement names at most {PARTITION_KEYS_MAX} partition keys. Split it into several")
     fixed, bounds = _sort_conditions(schema, where)
     found = []
-    for values in product(*choices):
-        keys = {name: KeyCondition("=", [value]) for (name, _), value in zip(schema.partition, values, strict=True)}
+    for chosen in product(*choices):
+        keys = {name: KeyCondition("=", [value]) for (name, _), value in zip(schema.partition, chosen, strict=True)}
         ranges = [range_of(table, index, keys | fixed | bound) for bound in bounds or [{}]]
         start, stop = max([one.start for one in ranges]), min([one.stop for one in ranges if one.stop], default=b"")
         if not stop or start < stop:
-            found.append(Query(values[0], KeyRange(ranges[0].prefix, start, stop)))
+            found.append(Query(chosen[0], KeyRange(ranges[0].prefix, start, stop)))
     return found[::-1] if descending else found
 
 

@@ -32,6 +32,8 @@ from quorate.node.store import Store
 
 _REST_FACTOR: Final = 9
 """A step is followed by a rest of this many times its length. Passes that are under way together rest longer."""
+_SHARED_REST_MS_MAX: Final = 500
+"""The longest rest after the last step of a pass, which delays all other tables."""
 _INTERVAL_MS: Final = 5_000
 """The time from the end of one pass over a table to the start of the next."""
 _ABSENT_MS_PER_BUCKET: Final = 50
@@ -106,7 +108,7 @@ class Upkeep:
         if has_more:
             self._passes[bucket] = running
             return _REST_FACTOR * busy_ms * len(self._passes)
-        await session.pause(_REST_FACTOR * busy_ms)
+        await session.pause(min(_REST_FACTOR * busy_ms, _SHARED_REST_MS_MAX))
         if running.counts is not None:
             await self._change(
                 session, running.table, partial(replace, counts=running.counts, counted_ms=running.began_ms)

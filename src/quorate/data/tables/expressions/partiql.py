@@ -46,7 +46,7 @@ class Statement(NamedTuple):
     verb: str
     """`SELECT`, `INSERT`, `UPDATE`, `DELETE` or `EXISTS`."""
     table: str
-    index: str | None = None
+    index_name: str | None = None
     where: Node | None = None
     projection: Sequence[Path] = ()
     """The selected paths. It is empty for `*`."""
