@@ -58,13 +58,17 @@ class Path(Coordinator):
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
         return ExtendedGet(self.node, bucket, placement, key, r, timeout_ms)
 
+    def _refuse_unchecked(self, put: Put, failure: Failure) -> None:
+        knows_kind = self.view.serves and not put.bucket.serialised
+        self.refuse(put, (self._refusal_of_kind(put, request_of(put)) if knows_kind else None) or failure)
+
     def _route(self, put: Put, size_bytes: int) -> None:
         request, bucket = request_of(put), put.bucket
-        if (self.node.write_holds.until_ms or bucket.read_only) and self._is_held_up(put, request):
-            return
         refusal = None if bucket.serialised else self._refusal_of_kind(put, request)
         if refusal is not None:
             self.refuse(put, refusal)
+            return
+        if (self.node.write_holds.until_ms or bucket.read_only) and self._is_held_up(put, request):
             return
         if bucket.converting:
             put.w = max(put.w, bucket.w)

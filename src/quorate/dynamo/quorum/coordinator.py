@@ -94,7 +94,7 @@ class Coordinator:
         if refusal is None and size_bytes > limit:
             refusal = Failure("caller", f"the value has {size_bytes} bytes; the limit is {limit}")
         if refusal is not None:
-            self.refuse(put, refusal)
+            self._refuse_unchecked(put, refusal)
         else:
             self._route(put, size_bytes)
 
@@ -103,6 +103,10 @@ class Coordinator:
 
     def refuse(self, put: Put, failure: Failure) -> None:
         put.reply(self.load.put_failed(failure))
+
+    def _refuse_unchecked(self, put: Put, failure: Failure) -> None:
+        """Refuse a put before `_route` has seen it. A subclass may know a more lasting reason than `failure`."""
+        self.refuse(put, failure)
 
     def _route(self, put: Put, size_bytes: int) -> None:
         put.timeout_ms = put.timeout_ms or self.time_limit_ms(put.request.timeout_ms, size_bytes)

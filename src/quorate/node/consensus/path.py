@@ -47,6 +47,8 @@ class ConsensusPath(OrderedPath):
         super().get(get)
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
+        if not bucket.serialised:  # It has become always writable while the get was on its way to the proposer.
+            return super().new_get(bucket, placement, key, r, timeout_ms)
         return RegisterGet(self, bucket, placement, key, r, timeout_ms)
 
     def _coordinate_get(self, get: Get) -> None:
