@@ -102,7 +102,7 @@ def refuse_contradictions(record: Record) -> None:
         last = actor
     elements = record.elements
     if elements and not _are_in_order(elements, clock):
-        raise msgspec.DecodeError("no record: its cells do not fit its clock")
+        raise msgspec.DecodeError("no record: its elements do not fit its clock")
 
 
 def _are_in_order(elements: Elements, clock: VersionVector) -> bool:

@@ -25,10 +25,6 @@ class KeptExpiry(NamedTuple):
         stamp = self.stamp.changed(time) if self.stamp else None
         return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms), stamp=stamp)
 
-    def stamped_origin(self) -> tuple[int, ...]:
-        """The origin followed by the stamp, as the new sibling stores them."""
-        return (*self.origin, *(self.stamp or ()))
-
     def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
         """The `Sibling.kind` for a new value with this expiry. `own`: a client has set it. `blind`: the write has no
         context."""

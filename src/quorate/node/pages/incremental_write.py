@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from quorate.base.errors import CallerError
 from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
-from quorate.node.crdt.changes import Change
+from quorate.node.crdt.changes import Change, VersionRange
 from quorate.node.versions.write_rules import Rules
-
-if TYPE_CHECKING:
-    from quorate.node.crdt.changes import VersionRange
 
 
 class IncrementalWrite:

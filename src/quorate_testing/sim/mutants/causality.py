@@ -123,7 +123,7 @@ def a_write_names_no_operation(patches: Patches) -> None:
 
 
 @mutant(
-    "Nodes store no endings, so a retry returns once its key's list has dropped its name.",
+    "Nodes store no deduplication entries, so a retry returns once its key's list has dropped its name.",
     ("Z",),
     SimOptions(seconds=10, keys=1, clients=4, faults=("partition", "one way")),
     "a retry must wait behind a partition while its first attempt is replaced many times",
@@ -133,7 +133,7 @@ def nodes_store_no_endings(patches: Patches) -> None:
     patches.replace(deduplication_store, "new_entries", lambda old, new: [])
 
 
-@mutant("Changing a lifetime writes the value again.", ("Z",))
+@mutant("Changing a TTL writes the value again.", ("Z",))
 def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
     def change_expiry(self: Any, request: ExpiryRequest, reply: Any) -> None:
         def on_read(result: Any) -> None:
@@ -150,7 +150,7 @@ def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
     patches.replace(Router, "change_expiry", change_expiry)
 
 
-@mutant("Of two lifetimes of a value, the shorter one wins.", ("life",))
+@mutant("The shorter of two TTLs of a value wins.", ("life",))
 def the_earlier_lifetime_counts(patches: Patches) -> None:
     patches.replace(algebra, "_one_of", lambda one, twin: min(one, twin, key=lambda copy: copy.kind))
 
