@@ -16,7 +16,7 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.requests import AGED_TURNS, TICK_MS
+from quorate.net.requests import AGED_TICKS, TICK_MS
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.membership.messages import Candidacy, StandingAsk, StandingReply
 from quorate.node.requests import PutRequest
@@ -95,7 +95,7 @@ def test_nobody_waits_long_for_a_node_that_stops_not_even_in_the_first_second() 
     cluster.muted = {stopped}
     latencies, failures = load(cluster, others, 1_000, replicas_only=True)
     assert failures == 0
-    assert max(latencies) <= SILENT_MS + (AGED_TURNS + 2) * TICK_MS, "four times less than until a request is retried"
+    assert max(latencies) <= SILENT_MS + (AGED_TICKS + 2) * TICK_MS, "four times less than until a request is retried"
     assert percentile(latencies, 0.97) <= 3
 
 

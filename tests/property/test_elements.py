@@ -306,7 +306,7 @@ def test_a_counter_that_is_drained_elsewhere_and_expires_again_and_again_stays_s
 
 @pytest.mark.parametrize("writers", first_of([2, 1]))
 @pytest.mark.parametrize(
-    ("lifetime_ms", "cells_max"),
+    ("lifetime_ms", "elements_max"),
     [pytest.param(10, 370, marks=pytest.mark.extended), (100, 60), (1_000, 30), (60_000, 5)],
 )
 @pytest.mark.extended

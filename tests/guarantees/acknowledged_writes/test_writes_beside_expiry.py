@@ -391,7 +391,7 @@ def test_a_drain_that_hides_increments_is_caught() -> None:
 
 
 @pytest.mark.parametrize(
-    ("writes", "has_cells"),
+    ("writes", "has_elements"),
     [
         ("INCR @; EXPIRE @ 500; GETSET @ 0", True),
         ("INCR @; GETSET @ 0", False),

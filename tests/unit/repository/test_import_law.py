@@ -272,7 +272,7 @@ def test_only_assembly_points_know_adapters_and_nodes() -> None:
     """The law itself: whoever edits the table above must edit this too, and think twice."""
     sim, trials, fuzz = f"{TESTING}.sim", f"{TESTING}.trials", f"{TESTING}.fuzz"
     assert {layer for layer, below in LAYERS.items() if "adapters" in below} == {"server", sim, trials}
-    assert {layer for layer, below in LAYERS.items() if "node" in below} == {"server", sim, fuzz}
+    assert {layer for layer, below in LAYERS.items() if "node" in below} == {"node", "server", sim, fuzz}
 
 
 def test_the_store_does_not_know_the_package_that_tests_it() -> None:

@@ -159,10 +159,12 @@ class OriginNodes:
     def _on_prepare(self, member: int, message: TakePrepare, age_ms: float) -> None:
         if any(origin_node.member != self._node.ports.number for origin_node, _ in message.takes):
             raise PeerError("a peer sent a prepare for another node's pop")
+        if len(message.versions) != len(message.takes):
+            raise PeerError("a peer sent a prepare without the versions that it takes")
         sides = [tuple(side) for side in message.sides]
         accepted = [
             origin_node
-            for (origin_node, outcomes), take in zip(message.takes, message.versions, strict=False)
+            for (origin_node, outcomes), take in zip(message.takes, message.versions, strict=True)
             if self.accept(origin_node, Prepared(outcomes, take, sides))
         ]
         self._node.peers.send(member, TakePrepareReply(message.id, accepted))

@@ -29,7 +29,7 @@ WHY: Final = "only this workload replaces buckets"
 
 
 @mutant("A read that learns of a newer ring stays in its retired bucket epoch.", ("model",), PAUSED, WHY)
-def reads_stay_in_a_retired_bucket_epoch(patches: Patches) -> None:
+def reads_stay_in_a_retired_bucket_generation(patches: Patches) -> None:
     def of_get(self: Any, request: GetRequest) -> Any:
         return genuine(self, request) if request.bucket == bucket_name(request.bucket) else request
 
@@ -37,13 +37,13 @@ def reads_stay_in_a_retired_bucket_epoch(patches: Patches) -> None:
 
 
 @mutant("A write that learns of a newer ring is acknowledged in its retired bucket epoch.", ("model",), PAUSED, WHY)
-def writes_end_in_a_retired_bucket_epoch(patches: Patches) -> None:
+def writes_end_in_a_retired_bucket_generation(patches: Patches) -> None:
     patches.replace(NodeView, "is_retired", lambda self, key: False)
     patches.replace(LiveBuckets, "ends", lambda self, key, waiting: False)
 
 
 @mutant("The previous bucket epoch is removed, so a rollback finds nothing.", ("model",), CALM, WHY)
-def the_previous_bucket_epoch_is_removed(patches: Patches) -> None:
+def the_previous_bucket_generation_is_removed(patches: Patches) -> None:
     patches.replace(BucketEpochs, "is_dropped", BucketEpochs.is_retired)
 
 

@@ -4,7 +4,8 @@ A mutant is a function that takes `Patches` and replaces what it has to; `@mutan
 dashes. Its entry says in a sentence what the bug is, which checks may see it, and with which options it is hunted: the
 plain swarm, unless its conditions are so rare there that the hunt would take too long.
 
-Invariants: one bug at a time in a process, and nothing of it stays; names are unique.
+Invariants: one bug at a time in a process, and nothing of it stays; names are unique. `quorate sim --mutant`
+takes these names, so a released one never changes.
 """
 
 from __future__ import annotations

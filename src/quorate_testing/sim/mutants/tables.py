@@ -27,7 +27,7 @@ def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
 
 
 @mutant("An update leaves no completion record, so its retry at another node counts again.", ("once",), CALM, WHY)
-def updates_leave_no_completion_records(patches: Patches) -> None:
+def updates_leave_no_receipts(patches: Patches) -> None:
     patches.replace(completions, "are_needed", lambda write: False)
 
 
