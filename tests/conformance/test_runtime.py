@@ -22,7 +22,7 @@ LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
 }
 
 
-class Leases:
+class LoopRunner:
     """A loop, a scheduler on it, and what its callbacks noted."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -59,9 +59,9 @@ def freeze(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(params=list(LOOPS))
-def turns(request: pytest.FixtureRequest) -> Iterator[Leases]:
+def turns(request: pytest.FixtureRequest) -> Iterator[LoopRunner]:
     loop = LOOPS[request.param]()
-    yield Leases(loop)
+    yield LoopRunner(loop)
     loop.close()
 
 
@@ -85,7 +85,7 @@ def test_random_draws_stay_in_their_bounds_and_differ() -> None:
     assert [SystemRng().random() for _ in range(3)] != [SystemRng().random() for _ in range(3)]
 
 
-def test_soon_is_later_and_in_order(turns: Leases) -> None:
+def test_soon_is_later_and_in_order(turns: LoopRunner) -> None:
     for number in range(5):
         turns.scheduler.call_soon(turns.note(number))
     assert turns.notes == []
@@ -93,7 +93,7 @@ def test_soon_is_later_and_in_order(turns: Leases) -> None:
     assert turns.notes == [0, 1, 2, 3, 4]
 
 
-def test_timers_run_by_deadline(turns: Leases, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timers_run_by_deadline(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     freeze(monkeypatch)
     for delay_ms in (30, 10, 20, 0, 5):
         turns.scheduler.call_later(delay_ms, turns.note(delay_ms))
@@ -103,7 +103,7 @@ def test_timers_run_by_deadline(turns: Leases, monkeypatch: pytest.MonkeyPatch) 
     assert turns.notes == [0, 5, 10, 20, 30]
 
 
-def test_equal_deadlines_run_in_the_order_they_were_made(turns: Leases, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_equal_deadlines_run_in_the_order_they_were_made(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     """Enough of them that a heap which compares deadlines alone would mix them up."""
     freeze(monkeypatch)
     for number in range(200):
@@ -113,8 +113,8 @@ def test_equal_deadlines_run_in_the_order_they_were_made(turns: Leases, monkeypa
     assert turns.notes == list(range(200))
 
 
-def test_no_timer_runs_before_its_deadline(turns: Leases) -> None:
-    """Not even one that is made late in a long turn, when the loop's own clock is behind."""
+def test_no_timer_runs_before_its_deadline(turns: LoopRunner) -> None:
+    """That includes a timer that is set late in a long iteration, when the loop's own clock is behind."""
     early: list[float] = []
 
     def begin() -> None:
@@ -132,7 +132,7 @@ def test_no_timer_runs_before_its_deadline(turns: Leases) -> None:
     assert min(early) >= 0
 
 
-def test_a_cancelled_timer_does_not_run(turns: Leases) -> None:
+def test_a_cancelled_timer_does_not_run(turns: LoopRunner) -> None:
     first = turns.scheduler.call_later(1, turns.note("cancelled"))
     turns.scheduler.call_later(5, turns.note("kept"))
     first.cancel()
@@ -143,7 +143,7 @@ def test_a_cancelled_timer_does_not_run(turns: Leases) -> None:
     assert turns.scheduler.pending() == 0
 
 
-def test_timers_of_one_wake_up_can_cancel_each_other(turns: Leases, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timers_of_one_wake_up_can_cancel_each_other(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     freeze(monkeypatch)
     turns.scheduler.call_later(1, lambda: [timer.cancel() for timer in turns.later])
     turns.later = [turns.scheduler.call_later(1, turns.note("cancelled")) for _ in range(3)]
@@ -154,7 +154,7 @@ def test_timers_of_one_wake_up_can_cancel_each_other(turns: Leases, monkeypatch:
     assert turns.scheduler.pending() == 0
 
 
-def test_cancelled_timers_do_not_pile_up(turns: Leases) -> None:
+def test_cancelled_timers_do_not_pile_up(turns: LoopRunner) -> None:
     for _ in range(10_000):
         turns.scheduler.call_later(60_000, turns.note("never")).cancel()
     kept = turns.scheduler.call_later(60_000, turns.note("never"))
@@ -163,7 +163,7 @@ def test_cancelled_timers_do_not_pile_up(turns: Leases) -> None:
     kept.cancel()
 
 
-def test_a_timer_that_renews_itself_does_not_hold_the_loop(turns: Leases, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_timer_that_renews_itself_does_not_hold_the_loop(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     """Even when its next deadline is due at once, because the clock has not moved."""
 
     def renew() -> None:
@@ -180,13 +180,13 @@ def test_a_timer_that_renews_itself_does_not_hold_the_loop(turns: Leases, monkey
     turns.run_until_noted("others run")
 
 
-def test_a_negative_delay_is_none(turns: Leases) -> None:
+def test_a_negative_delay_is_none(turns: LoopRunner) -> None:
     turns.scheduler.call_later(-1000, turns.note("ran"))
     assert turns.notes == []
     turns.run_until_noted("ran")
 
 
-def test_a_failing_callback_is_reported_and_the_others_run(turns: Leases, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failing_callback_is_reported_and_the_others_run(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     freeze(monkeypatch)
     turns.scheduler.call_later(1, turns.note("first"))
     turns.scheduler.call_later(1, {}.popitem)
@@ -197,7 +197,7 @@ def test_a_failing_callback_is_reported_and_the_others_run(turns: Leases, monkey
     assert [type(failure["exception"]) for failure in turns.failures] == [KeyError]
 
 
-def test_an_earlier_timer_overtakes_a_later_one(turns: Leases) -> None:
+def test_an_earlier_timer_overtakes_a_later_one(turns: LoopRunner) -> None:
     turns.scheduler.call_later(60_000, turns.note("never"))
     turns.scheduler.call_later(1, turns.note("soon"))
     turns.run_until_noted("soon")
@@ -205,7 +205,7 @@ def test_an_earlier_timer_overtakes_a_later_one(turns: Leases) -> None:
     assert turns.scheduler.pending() == 1
 
 
-def test_nothing_runs_after_close(turns: Leases, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_runs_after_close(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither what was scheduled, nor what is scheduled later, nor what threads deliver."""
     freeze(monkeypatch)
     scheduler = turns.scheduler
@@ -222,7 +222,7 @@ def test_nothing_runs_after_close(turns: Leases, monkeypatch: pytest.MonkeyPatch
     assert turns.notes == ["end"]
 
 
-def test_callbacks_of_the_same_turn_do_not_run_after_close(turns: Leases, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_callbacks_of_the_same_turn_do_not_run_after_close(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     freeze(monkeypatch)
     turns.scheduler.call_later(1, turns.scheduler.close)
     turns.scheduler.call_later(1, turns.note("timer"))

@@ -54,7 +54,7 @@ def conflicts(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(scope="module")
 def port(conflicts: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Of a node of a running cluster."""
+    """Start a cluster, and yield the port of one node."""
     for make in clusters(tmp_path_factory.mktemp(conflicts)):
         cluster = make()
         assert cluster.cli("bucket", "set", "--defaults", f"conflicts={conflicts}").returncode == 0

@@ -10,20 +10,20 @@ from tests.oracle.replies import Error, Typed
 Comparison = Callable[[Any, Any], bool]
 """(Redis's reply, Quorate's reply)"""
 LIFETIMES_APART = 1000
-"""Lifetimes in tests are multiples of ten times as many seconds, so that the time that passes does not matter."""
+"""TTLs in tests are multiples of ten times this many seconds, so the time that passes does not matter."""
 LIFETIME_MIN = 1_000
-"""Greater numbers in the reply of a transaction or script are lifetimes."""
+"""Greater numbers in the reply of a transaction or script are TTLs."""
 
 
 def equal(redis: Any, quorate: Any) -> bool:
-    """Of a command that is wrong in two ways, a reply may name either."""
+    """Compare two replies. If a command is wrong in two ways, each server may report either."""
     if isinstance(redis, Error) and isinstance(quorate, Error) and {redis.word, quorate.word} == {"ERR", "WRONGTYPE"}:
         return True
     return bool(redis == quorate)
 
 
 def same_error(redis: Error, quorate: Error) -> bool:
-    """Of a command that is wrong in two ways, either may be named."""
+    """Compare two errors. If a command is wrong in two ways, each server may report either."""
     return redis == quorate or {redis.word, quorate.word} == {"ERR", "WRONGTYPE"}
 
 

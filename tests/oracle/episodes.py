@@ -14,7 +14,7 @@ from tests.oracle.sides import Side
 from tests.oracle.words import Line
 
 COMMANDS_EACH = 500
-"""Of one episode, which begins with two empty servers."""
+"""The length of an episode, which begins with two empty servers."""
 PIPELINES = (1, 10, 100)
 ATTEMPTS_MAX = 400
 """To shorten a sequence."""

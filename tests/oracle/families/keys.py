@@ -1,4 +1,4 @@
-"""Keys of any type, and their lifetimes."""
+"""Keys of any type, and their TTLs."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ from tests.unit.small_cluster import SmallCluster
 Words = list[str]
 ROUND_MS = 5_000
 TOLERANCE_MS = 1_000
-"""The interfaces take turns, and so their clocks differ a little."""
+"""The interfaces run one after the other, so their clocks differ a little."""
 
 EVERYWHERE = [
     "SET {k} 5", "SET {k} text", "SET {k} 7 EX {s}", "DEL {k}", "INCRBY {k} 3", "INCRBYFLOAT {k} 0.5",
@@ -176,7 +176,7 @@ async def compare_with_clients(node: Node, redis_socket: socket.socket, random: 
                     for words in commands:
                         node.redis.call(*in_bucket("alone", [words])[0])
                         await in_python(python.bucket("python"), words)
-                        if words[0] in ("EXPIRE", "PERSIST"):  # HTTP changes a lifetime only together with a write.
+                        if words[0] in ("EXPIRE", "PERSIST"):  # HTTP changes a TTL only together with a write.
                             node.redis.call(*in_bucket("http", [words])[0])
                         else:
                             await over_http(client, words)

@@ -10,7 +10,7 @@ from tests.unit.transaction_cluster import TransactionCluster
 
 
 def client_of(conflicts: str) -> ClusterClient:
-    """Of a cluster with the buckets `b`, and `timed`, which has a `ttl`."""
+    """Return a client of a cluster with the buckets `b` and `timed`, which has a `ttl`."""
     cluster = SmallCluster()
     client = ClusterClient(cluster, server_of(cluster, 1))
     client.call("KV.BUCKET", "b", f"conflicts={conflicts}")

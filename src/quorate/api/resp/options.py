@@ -34,11 +34,11 @@ def flag(_: bytes) -> bool:
     return True
 
 
-def integer_amount(text: bytes) -> int:
+def integer_amount(text: bytes, problem: str = NOT_AN_INTEGER) -> int:
     """Parse a 64-bit integer as strictly as Redis does. Raises `CallerError`."""
     number = number_of(text)
     if not isinstance(number, int):
-        raise CallerError("value is not an integer or out of range")
+        raise CallerError(problem)
     return number
 
 

@@ -84,7 +84,7 @@ def test_clients_of_all_nodes_get_their_turn() -> None:
     done = dict.fromkeys(cluster.nodes, 0)
 
     class Endless(FakeTransport):
-        """Of a client that sends the next command when it has the reply."""
+        """The transport of a client that sends its next command as soon as it has a reply."""
 
         def __init__(self, number: int) -> None:
             super().__init__()

@@ -21,7 +21,7 @@ from tests.unit.isolated_sessions import Clients
 
 KEYS = [f"k{number}" for number in range(1_000)]
 WIDE = [b"%03d" % number * 3_000 for number in range(300)]
-"""More than is read in one turn."""
+"""These members are more than one step reads."""
 IDS = [f"{number}-1" for number in range(1, 301)]
 
 

@@ -1,4 +1,4 @@
-"""The commands that change who belongs to the cluster, and what Redis clients see of it meanwhile."""
+"""The commands that change the cluster's membership, and what Redis clients see during a change."""
 
 from __future__ import annotations
 

@@ -164,7 +164,7 @@ def test_what_follows_a_login_waits_for_it() -> None:
 
 
 def test_a_command_that_waits_for_its_key_has_the_rights_of_its_sender() -> None:
-    """Also if another user has logged in, or the client has logged out, before its turn."""
+    """That holds even if another user has logged in, or the client has logged out, before it starts."""
     session = session_of()
     session.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
     session.store.mode = "held"

@@ -11,7 +11,7 @@ from quorate.node.consensus.messages import KeyChanged
 from tests.unit.isolated_sessions import Client, Clients
 
 SOON_MS = 40
-"""Of virtual time: many messages, and much less than any polling interval."""
+"""Virtual time that is enough for many messages, and much less than any polling interval."""
 JOB = [b"jobs", b"a"]
 WRITES: dict[str, list[tuple[Any, ...]]] = {
     "push": [("RPUSH", "jobs", "a")],

@@ -7,7 +7,8 @@ from typing import NamedTuple
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
-from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, long_entries_reply, number, options
+from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, long_entries_reply, options
+from quorate.api.resp.options import integer_amount
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.types.streams import access, entries
@@ -34,7 +35,7 @@ def _options(arguments: list[bytes], adds: bool) -> _Options:
             trim = _trim(name, following[signed], signed and following[0] == b"~")
             at += 2 + signed
         elif name == b"LIMIT" and following:
-            limit, at = number(following[0]), at + 2
+            limit, at = integer_amount(following[0]), at + 2
             if limit < 0:
                 raise CallerError("The LIMIT argument must be >= 0.")
         elif name == b"NOMKSTREAM" and adds:
@@ -55,9 +56,9 @@ def _options(arguments: list[bytes], adds: bool) -> _Options:
 def _trim(name: bytes, threshold: bytes, approximate: bool) -> Trim:
     if name == b"MINID":
         return Trim(None, parse_id(threshold), approximate, 0)
-    if number(threshold) < 0:
+    if integer_amount(threshold) < 0:
         raise CallerError("The MAXLEN argument must be >= 0.")
-    return Trim(number(threshold), 0, approximate, 0)
+    return Trim(integer_amount(threshold), 0, approximate, 0)
 
 
 def _new_id(text: bytes) -> NewId:
@@ -119,7 +120,7 @@ def _range(reverse: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         first, last = bound(arguments[2 + reverse], high=False), bound(arguments[3 - reverse], high=True)
         count = options(arguments[4:], (), (b"COUNT",)).get(b"COUNT")
-        limit = -1 if count is None else max(0, number(count))
+        limit = -1 if count is None else max(0, integer_amount(count))
         found = await access.entries(call, call.key(arguments[1]), first, last, limit, reverse)
         if found is not None and not limit:
             return replies.null_array(call.resp3)
@@ -131,7 +132,7 @@ def _range(reverse: bool) -> DataCommand:
 async def xsetid(call: Call, arguments: list[bytes]) -> bytes:
     """XSETID key id [ENTRIESADDED n] [MAXDELETEDID id]"""
     last, given = parse_id(arguments[2]), options(arguments[3:], (), (b"ENTRIESADDED", b"MAXDELETEDID"))
-    added = number(given[b"ENTRIESADDED"]) if b"ENTRIESADDED" in given else None
+    added = integer_amount(given[b"ENTRIESADDED"]) if b"ENTRIESADDED" in given else None
     if added is not None and added < 0:
         raise CallerError("entries_added must be positive")
     deleted_max = parse_id(given.get(b"MAXDELETEDID", b"0"))

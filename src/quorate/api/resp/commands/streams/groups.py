@@ -8,7 +8,8 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.streams import syntax
-from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, in_group, number, options
+from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, in_group, options
+from quorate.api.resp.options import integer_amount
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.types.streams import access, groups
@@ -72,7 +73,7 @@ async def _set_position(call: Call, arguments: list[bytes], creates: bool) -> by
     """XGROUP CREATE | SETID key group id [options]"""
     problem = f"unknown subcommand or wrong number of arguments for '{arguments[1].decode()}'. Try XGROUP HELP."
     given = options(arguments[5:], (b"MKSTREAM",) if creates else (), (b"ENTRIESREAD",), problem)
-    name, text, read = arguments[3], arguments[4], number(given.get(b"ENTRIESREAD", b"-1"))
+    name, text, read = arguments[3], arguments[4], integer_amount(given.get(b"ENTRIESREAD", b"-1"))
     if read < UNKNOWN:
         raise CallerError("value for ENTRIESREAD must be positive or -1")
 
@@ -108,10 +109,10 @@ async def xpending(call: Call, arguments: list[bytes]) -> bytes:
         return await access.read(call, key, in_group(arguments, lambda stream: _summary(stream, group, call.resp3)))
     idle_ms_min = 0
     if len(rest) >= 3 and rest[0].upper() == b"IDLE":
-        idle_ms_min, rest = number(rest[1]), rest[2:]
+        idle_ms_min, rest = integer_amount(rest[1]), rest[2:]
     if len(rest) not in (3, 4):
         raise CallerError(SYNTAX)
-    count, first, last = max(0, number(rest[2])), bound(rest[0], high=False), bound(rest[1], high=True)
+    count, first, last = max(0, integer_amount(rest[2])), bound(rest[0], high=False), bound(rest[1], high=True)
 
     def rows(stream: Stream) -> Divided[bytes]:
         found: list[bytes] = []
@@ -141,12 +142,14 @@ async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
     """XCLAIM key group consumer min-idle-time id [id …] [options]"""
 
     def claim(stream: Stream) -> Divided[bytes]:
-        idle_ms_min = number(arguments[4], "Invalid min-idle-time argument for XCLAIM")
+        idle_ms_min = integer_amount(arguments[4], "Invalid min-idle-time argument for XCLAIM")
         end = next((at for at in range(5, len(arguments)) if not arguments[at][:1].isdigit()), len(arguments))
         valued = (*_CLAIM_NUMBERS, b"LASTID")
         given = options(arguments[end:], (b"FORCE", b"JUSTID"), valued, "Unrecognized XCLAIM option '{}'")
         idle_ms, delivered_ms, deliveries = [
-            number(given[name], f"Invalid {name.decode()} option argument for XCLAIM") if name in given else None
+            integer_amount(given[name], f"Invalid {name.decode()} option argument for XCLAIM")
+            if name in given
+            else None
             for name in _CLAIM_NUMBERS
         ]
         how = Claim(
@@ -168,9 +171,9 @@ async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
 
 async def xautoclaim(call: Call, arguments: list[bytes]) -> bytes:
     """XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]"""
-    idle_ms_min = number(arguments[4], "Invalid min-idle-time argument for XAUTOCLAIM")
+    idle_ms_min = integer_amount(arguments[4], "Invalid min-idle-time argument for XAUTOCLAIM")
     first, given = bound(arguments[5], high=False), options(arguments[6:], (b"JUSTID",), (b"COUNT",))
-    count = number(given[b"COUNT"], "COUNT must be > 0") if b"COUNT" in given else _AUTOCLAIM_COUNT
+    count = integer_amount(given[b"COUNT"], "COUNT must be > 0") if b"COUNT" in given else _AUTOCLAIM_COUNT
     if not 0 < count <= _AUTOCLAIM_COUNT_MAX:
         raise CallerError("COUNT must be > 0")
     how = Claim(arguments[3], idle_ms_min, counts=b"JUSTID" not in given)

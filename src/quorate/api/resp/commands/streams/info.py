@@ -9,7 +9,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ
 from quorate.api.resp.commands.streams import syntax
-from quorate.api.resp.options import INTEGER_MAX
+from quorate.api.resp.options import INTEGER_MAX, integer_amount
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.types.streams import access
@@ -66,7 +66,7 @@ def _full_count(options: list[bytes]) -> int:
     """Parse `FULL [COUNT n]`, and return how many entries to show."""
     if [text.upper() for text in options[:2]] != [b"FULL", b"COUNT"][: len(options)] or len(options) not in (1, 3):
         raise CallerError("unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP.")
-    count = syntax.number(options[2]) if options[1:] else _FULL_COUNT
+    count = integer_amount(options[2]) if options[1:] else _FULL_COUNT
     return _FULL_COUNT if count < 0 else count or INTEGER_MAX
 
 

@@ -16,9 +16,8 @@ from quorate.api.resp.commands.streams.syntax import (
     entries_reply,
     long_entries_reply,
     no_key_or_group,
-    number,
 )
-from quorate.api.resp.options import INTEGER_MAX
+from quorate.api.resp.options import INTEGER_MAX, integer_amount
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.steps import Divided
@@ -49,13 +48,13 @@ class _Arguments(NamedTuple):
 
     @property
     def limit(self) -> int:
-        return max(0, number(self.options.get(b"COUNT", [b"0"])[0])) or INTEGER_MAX
+        return max(0, integer_amount(self.options.get(b"COUNT", [b"0"])[0])) or INTEGER_MAX
 
     @property
     def timeout_ms(self) -> int | None:
         if b"BLOCK" not in self.options:
             return None
-        timeout_ms = number(self.options[b"BLOCK"][0], "timeout is not an integer or out of range")
+        timeout_ms = integer_amount(self.options[b"BLOCK"][0], "timeout is not an integer or out of range")
         if timeout_ms < 0:
             raise CallerError("timeout is negative")
         return timeout_ms

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call
-from quorate.api.resp.options import INTEGER_MAX
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.types.streams.access import ENTRIES_PER_STEP, Function
@@ -16,13 +14,6 @@ from quorate.data.types.streams.stored import ID_MAX, PART_MAX, Entry, Id, each,
 
 GROUP: Final = "stream"
 SYNTAX: Final = "syntax error"
-_INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-
-
-def number(text: bytes, problem: str = "value is not an integer or out of range") -> int:
-    if not _INTEGER.fullmatch(text) or not -INTEGER_MAX - 1 <= int(text) <= INTEGER_MAX:
-        raise CallerError(problem)
-    return int(text)
 
 
 def bound(text: bytes, high: bool) -> Id:
