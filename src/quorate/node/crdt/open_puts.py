@@ -83,8 +83,8 @@ def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable
     for put in puts:
         put.reply = _watched(put.reply, partial(end, 1))
         # A put with a conflict calls this, not `reply`.
-        if isinstance(put, ElementPut) and put.on_contested is not None:
-            put.on_contested = _watched(put.on_contested, partial(end, 1))
+        if isinstance(put, ElementPut) and put.on_conflicts is not None:
+            put.on_conflicts = _watched(put.on_conflicts, partial(end, 1))
     if puts:
         node.ports.scheduler.call_later(limit_ms, partial(end, left))
     else:

@@ -110,7 +110,7 @@ class ElementOperation(PendingWrite):
             self._fail(result)
 
     def _attempt(self) -> bool:
-        """Returns True if it has only dropped some requests, so that the others need another attempt now."""
+        """Make one attempt. Returns True if it has only dropped some requests, so the others can try again now."""
         node, key = self._node, self._key
         partition, name, _ = split_storage_key(key)
         bucket = node.view.bucket(name)
@@ -129,7 +129,7 @@ class ElementOperation(PendingWrite):
         return not self._awaits_lease() and self._apply(bucket, placement, plan, strict)
 
     def _apply(self, bucket: BucketView, placement: Placement, plan: PutPlan, strict: bool) -> bool:
-        """Compute the new record and send it, or begin the step that must come first. Returns as `_attempt` does."""
+        """Compute the new record and send it, or begin the step that must come first. True: try again now."""
         node, key = self._node, self._key
         has_read = self._is_current or self._read_failure is not None
         is_first = placement.read_replicas[0] == node.ports.number
@@ -271,7 +271,7 @@ class ElementOperation(PendingWrite):
         return sum(map(self._node.peers.usable, self._node.view.placement_of(self._key).read_replicas))
 
     def _on_error(self, error: StorageError | CallerError) -> bool:
-        """Handle an error of computing the record. Returns as `_attempt` does."""
+        """Handle an error from computing the record. Returns True if the remaining requests should try again."""
         if isinstance(error, LongSelection):
             self._step = _PAGES
             select(self._node, error, self._ends_ms, self.advance)
@@ -327,7 +327,7 @@ class ElementOperation(PendingWrite):
         else:
             return
         operation.flags |= FLAG_CHANGES_ELEMENTS
-        operation.on_contested = self._on_conflicts
+        operation.on_conflicts = self._on_conflicts
 
     def _may_follow_puts(self) -> bool:
         return self._handover is None and self._changes[0][0].action in (ADD, ASSIGN)

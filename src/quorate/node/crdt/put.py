@@ -76,7 +76,7 @@ class ElementPut(ExtendedPut):
     ) -> None:
         super().__init__(node, record, plan, w, timeout_ms, result, reply)
         self.edits: tuple[Edit, ...] = ()
-        self.on_contested: Callable[[list[Conflict]], None] | None = None
+        self.on_conflicts: Callable[[list[Conflict]], None] | None = None
         """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
         self.is_raced: Callable[[Conflict], bool] | None = None
         """Set if the write has followed a read. It selects the conflicts that still count."""
@@ -135,7 +135,7 @@ class ElementPut(ExtendedPut):
         """Note whether the forwarding node has used its early result. Returns the status that its reply counts as."""
         if status == _ANSWERED:
             forwarder.has_result = True
-            self.conflicts.clear()  # As if those replies had come after the quorum.
+            self.conflicts.clear()  # The client has its reply, so no second round may follow.
             return _OK
         if status in (_OK, _CONFLICT, _UNCERTAIN):
             self._may_be_answered = False
@@ -145,15 +145,15 @@ class ElementPut(ExtendedPut):
         return self.node.storage.pages.defers(member, message, 0.0, self.key, message.held)
 
     def _may_repeat(self) -> bool:
-        return self.on_contested is not None and not self._may_be_answered
+        return self.on_conflicts is not None and not self._may_be_answered
 
     def _begin_second_round(self, body: bytes, left_ms: int) -> None:
-        assert self.on_contested is not None
-        self.on_contested(self.conflicts)
+        assert self.on_conflicts is not None
+        self.on_conflicts(self.conflicts)
 
     def _same_kind(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> ExtendedPut:
         successor = ElementPut(self.node, record, plan, w, timeout_ms, self.result, self.reply)
-        successor.on_contested, successor.is_raced = self.on_contested, self.is_raced
+        successor.on_conflicts, successor.is_raced = self.on_conflicts, self.is_raced
         successor._may_be_answered = self._may_be_answered
         return successor
 

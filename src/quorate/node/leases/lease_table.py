@@ -113,7 +113,7 @@ class LeaseTable:
         self._all: dict[tuple[int, int], Grant] = {}
         """All requests by member and number, oldest first."""
         self._by_key: dict[tuple[bytes, int], dict[tuple[int, int], Grant]] = {}
-        """The same requests, grouped by key and mode."""
+        """All requests, grouped by key and mode."""
         self._refused: dict[tuple[bytes, int, int], Grant] = {}
         """The last refused request for each key, mode and member."""
         self.expired_until = 0

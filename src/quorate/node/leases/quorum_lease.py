@@ -253,13 +253,15 @@ class QuorumLease:
         now_ms, placement = node.ports.clock.monotonic_ms(), node.view.placement_of(self._key)
         self._sides = self._replicas(placement)
         members = self._reachable(placement)
-        is_cut_off = not self._is_majority(members) or (self._silent_rounds >= SILENT_ROUNDS_MAX and not self._insists)
+        is_cut_off = not are_majorities(self._sides, members) or (
+            self._silent_rounds >= SILENT_ROUNDS_MAX and not self._insists
+        )
         if is_cut_off and now_ms >= self._grantor.restarted_ms + CONNECTING_MS:
             self.refusal = None
             self._finish()
         elif now_ms >= self._ends_ms:
             self._finish()
-        elif self._is_majority(members):
+        elif are_majorities(self._sides, members):
             self._begin_round(members, now_ms)
         else:
             self._ask_later()
@@ -290,15 +292,12 @@ class QuorumLease:
         sides = self._sides
         members = sides[0] if len(sides) == 1 else tuple(dict.fromkeys([one for side in sides for one in side]))
         usable = [member for member in members if peers.usable(member)]
-        if self._is_majority(usable):
+        if are_majorities(self._sides, usable):
             return usable
         nodes = len(usable) + len([one for one in placement.fallbacks if peers.usable(one)])
         if nodes >= bucket.w and not (bucket.strict or self._insists):
             return usable
         return [member for member in members if peers.connected(member)]
-
-    def _is_majority(self, members: Collection[int]) -> bool:
-        return are_majorities(self._sides, members)
 
     def _open(self, members: list[int], remind_ms: float) -> int:
         self._awaited, self._refusing, self._granted = list(members), [], {}
@@ -328,17 +327,17 @@ class QuorumLease:
     def _judge(self) -> None:
         if self._done is None:
             return
-        if self._is_majority(self._granted):
+        if are_majorities(self._sides, self._granted):
             self.is_held, self.refusal = True, None
             self._finish()
-        elif not self._is_majority([*self._granted, *self._awaited]):
+        elif not are_majorities(self._sides, [*self._granted, *self._awaited]):
             self._fail_round()
         elif not self._is_ending and self._is_contended():
             peers = self._node.peers
             peers.requests.remind(self._id, REFUSED_WAIT_MS + peers.patience_ms(self._awaited))
 
     def _is_contended(self) -> bool:
-        return self._is_majority([*self._granted, *self._refusing])
+        return are_majorities(self._sides, [*self._granted, *self._refusing])
 
     def on_disconnected(self, member: int) -> None:
         if member in self._awaited:
