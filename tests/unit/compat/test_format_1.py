@@ -183,7 +183,7 @@ OLD_LINE = b'{"key":"a","content_type":"text/plain","value":"x"}\n'
 )
 def test_only_an_export_that_may_be_of_format_1_gets_the_ttl_of_the_bucket(other, has_lifetimes):
     rows = open_rows(Path("f"), io.BytesIO(OLD_LINE + other), None)
-    assert rows.has_lifetimes() == has_lifetimes
+    assert rows.has_expiries() == has_lifetimes
     rows.bucket_ttl = not has_lifetimes
     first, _ = rows
     assert first.values == [Value(b"x", "text/plain", 0 if has_lifetimes else None)]
