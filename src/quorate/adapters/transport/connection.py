@@ -155,12 +155,10 @@ class PeerConnection:
         self.member = 0
         """The peer's member number. 0 until it is admitted, and for a candidate."""
         self.candidate = False
-        """True if the peer has been admitted as a candidate."""
         self.ended = False
         self.counters = PeerCounters()
         self.opened_ms = clock.monotonic_ms()
         self.received_ms = self.opened_ms
-        """The monotonic time at which bytes last arrived."""
         self.remote = "unknown address"
         self._owner = owner
         self._codec = codec
@@ -190,8 +188,7 @@ class PeerConnection:
         self._queue: list[PeerMessage] = []
         self._queued_bytes = 0
         self._room_bytes = MESSAGE_BYTES_MAX
-        """Up to this many bytes can be queued without a closer check: they fit in the output buffer, and in one
-        frame."""
+        """This many bytes can be queued without a closer check: they fit in the output buffer and in one frame."""
 
     # Called by the loop.
 

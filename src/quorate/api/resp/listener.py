@@ -118,8 +118,7 @@ class RespListener:
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has disconnected.
         self.compactions: Compactions | None = None  # None if the store is in memory.
         self.settings: Callable[[], Mapping[str, str]] = dict  # Returns the settings that CONFIG SET can change.
-        # Applies CONFIG SET. Raises `CallerError`.
-        self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None
+        self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None  # Applies CONFIG SET.
         self.scheduler = scheduler
         self.command_log = CommandLog()
         self.counts_at_reset: dict[str, float] = {}  # INFO subtracts these after CONFIG RESETSTAT.

@@ -5,8 +5,10 @@ from __future__ import annotations
 from functools import partial
 
 from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.record import Context, Record
 from quorate.node.context import NodeContext
-from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, Rules
+from quorate.node.retries.retention import has_long_list
+from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, HEALTHY, Rules
 
 
 def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> Rules:
@@ -19,3 +21,11 @@ def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> Rul
     rules.has_other_regions, rules.lost_contact_ms = bool(placement.far), peers.lost_contact_ms
     rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms
     return rules
+
+
+def rules_for_put(
+    node: NodeContext, bucket: BucketView, placement: Placement, context: Context | None, record: Record | None
+) -> Rules:
+    """A put of a whole value needs the real rules only if it spares expired values, or its key has many retries."""
+    spares_expired = context is not None and bool(context.since or context.unread)
+    return rules_of(node, bucket, placement) if spares_expired or has_long_list(record) else HEALTHY

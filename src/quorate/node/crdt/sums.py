@@ -364,8 +364,8 @@ def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bo
 
 def outgrows_log(record: Record, seen: Context) -> bool:
     """True if a sketch has grown since the read that returned `seen`, and its log no longer shows by what."""
-    carried = sorted([one for one in seen.marks if one.name == HYPERLOGLOG], key=_time)
-    read = {(one.name, one.actor, one.run): one for one in carried}  # The latest entry of a shard wins.
+    logs = sorted([one for one in seen.marks if one.name == HYPERLOGLOG], key=_time)
+    read = {(one.name, one.actor, one.run): one for one in logs}  # The latest entry of a shard wins.
     logged = list(filter(has_log, elements_of(record.elements, HYPERLOGLOG)))
     resets = effective_resets(record.elements, 0) if logged else {}
     for element in logged:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, cast
+from typing import cast
 
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
@@ -14,17 +14,15 @@ from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_AL
 from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.versions.new_versions import Coordinated
-from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.versions.record import Record, decode_record
 from quorate.dynamo.versions.records import Previous
 from quorate.node.batches.get_batches import GetBatches
 from quorate.node.batches.put_batches import BatchedPut, PutBatches
-from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.context import NodeContext
-from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, Change
-from quorate.node.crdt.elements import EXPIRY, has_names
-from quorate.node.crdt.rules import rules_of
+from quorate.node.crdt.elements import has_names
+from quorate.node.crdt.rules import rules_for_put
 from quorate.node.leases.requeue import Requeuer
 from quorate.node.pages.replica.incremental_writes import select
 from quorate.node.pages.replica.paged_puts import PagedPuts
@@ -32,14 +30,9 @@ from quorate.node.pages.selections import LongSelection
 from quorate.node.path import Path, request_of
 from quorate.node.plain.put import element_coordinator, lacks_replica, witnesses_for
 from quorate.node.plain.replacing import PlainPut, ReplacingPut, begin_second_round
+from quorate.node.plain.rewrites import as_changes, converted
 from quorate.node.requests import PutRequest
 from quorate.node.retries import ended_retries, repeat_reads, repeats
-from quorate.node.retries.retention import has_long_list
-from quorate.node.versions.write_rules import HEALTHY
-
-_WOULD_REVIVE: Final = (
-    "the bucket's conflicts are changing, and one more sibling would bring back expired data of this key; retry later"
-)
 
 
 class PlainPath(Path):
@@ -98,7 +91,7 @@ class PlainPath(Path):
         node, bucket, placement, key = self.node, put.bucket, put.placement, put.key
         request, first, record = request_of(put), cast(PlainPut, put).first_round, found[0]
         if first is None and _holds_elements(record) and _is_set_or_del(request):
-            node.put(_as_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply)
+            node.put(as_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply)
             return None
         earlier = repeats.judge(node, placement, key, found, request, put.timeout_ms) if request.operation else None
         if earlier is None and first is None and request.context is not None:
@@ -106,14 +99,14 @@ class PlainPath(Path):
         if earlier is not None and isinstance(earlier, Failure):
             self.refuse(put, earlier)
             return None
-        rules = rules_of(node, bucket, placement) if _spares_expired(request) or has_long_list(record) else HEALTHY
+        rules = rules_for_put(node, bucket, placement, request.context, record)
         made = earlier or self._paged_puts.coordinate(
             key, found, request, bucket.ttl_ms, bucket.last_write_wins, first, rules
         )
         if len(made[1]) > RECORD_BYTES_MAX and first is None:
             refuse_growth(record, made[1])
         if bucket.converting and not made[4] and not bucket.shows_one:
-            return made[0], _converted(made[1], node.ports.clock.wall_ms()), made[2], made[3], made[4]
+            return made[0], converted(made[1], node.ports.clock.wall_ms()), made[2], made[3], made[4]
         return made
 
     def _on_error(self, put: Put, error: CallerError | Overloaded | StorageError) -> None:
@@ -169,32 +162,5 @@ def _holds_elements(record: Record | None) -> bool:
     return record is not None and has_names(record.elements)
 
 
-def _spares_expired(request: PutRequest) -> bool:
-    return request.context is not None and bool(request.context.since or request.context.unread)
-
-
 def _is_set_or_del(request: PutRequest) -> bool:
     return request.context is None and not request.operation and not request.content_type
-
-
-def _as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
-    """Rewrite a SET or DEL of a counter or collection for the merging path, which orders it with the increments."""
-    changes = [Change(CLEAR, b"")]
-    if not request.delete:
-        changes.append(Change(EXCHANGE, b"", request.value))
-        if request.ttl_ms >= 0 or request.expiry_ms:
-            changes.append(Change(ASSIGN, EXPIRY, request.lifetime(0, now_ms)[1]))
-    return PutRequest(
-        request.bucket, request.key, w=request.w, timeout_ms=timeout_ms, strict=request.strict, changes=tuple(changes)
-    )
-
-
-def _converted(body: bytes, now_ms: int) -> bytes:
-    """Convert a put's record while its bucket changes its kind, because the conversion may have passed this key.
-
-    Raises `Overloaded` if that would bring back expired elements. Only the merge of all replicas may drop those.
-    """
-    record = settled(decode_record(body), "siblings", now_ms)
-    if revives_elements(record, now_ms):
-        raise Overloaded(_WOULD_REVIVE, 1_000)
-    return encode_record(record)

@@ -1,0 +1,39 @@
+"""Rewrites a plain put for a key that holds a collection, or for a bucket that is changing its kind."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.errors import Overloaded
+from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.node.buckets.conversion_rules import revives_elements, settled
+from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, Change
+from quorate.node.crdt.elements import EXPIRY
+from quorate.node.requests import PutRequest
+
+_WOULD_REVIVE: Final = (
+    "the bucket's conflicts are changing, and one more sibling would bring back expired data of this key; retry later"
+)
+
+
+def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
+    """Rewrite a SET or DEL of a counter or collection for the merging path, which orders it with the increments."""
+    changes = [Change(CLEAR, b"")]
+    if not request.delete:
+        changes.append(Change(EXCHANGE, b"", request.value))
+        if request.ttl_ms >= 0 or request.expiry_ms:
+            changes.append(Change(ASSIGN, EXPIRY, request.lifetime(0, now_ms)[1]))
+    return PutRequest(
+        request.bucket, request.key, w=request.w, timeout_ms=timeout_ms, strict=request.strict, changes=tuple(changes)
+    )
+
+
+def converted(body: bytes, now_ms: int) -> bytes:
+    """Convert a put's record while its bucket changes its kind, because the conversion may have passed this key.
+
+    Raises `Overloaded` if that would bring back expired elements. Only the merge of all replicas may drop those.
+    """
+    record = settled(decode_record(body), "siblings", now_ms)
+    if revives_elements(record, now_ms):
+        raise Overloaded(_WOULD_REVIVE, 1_000)
+    return encode_record(record)
