@@ -514,8 +514,9 @@ class Node:
 
     def _make_transactions(self) -> None:
         self.backup_pause = BackupPause(self.ports, self.storage.registers)
-        self._committer = Committer(self.coordinator, self.backup_pause)
-        self.recovery = Recovery(self.coordinator, self.backup_pause)
+        node, consensus = self.coordinator, self.coordinator.consensus
+        self._committer = Committer(node, consensus.deliveries, node.leases.origin_nodes, self.backup_pause)
+        self.recovery = Recovery(node, consensus.lock_table, self.backup_pause)
         self.snapshots = SnapshotService(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish
         self.ring_service.conversion.late_attempts = self.coordinator.late_attempts

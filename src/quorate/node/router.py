@@ -28,7 +28,6 @@ from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
-from quorate.node.consensus.completions import Deliveries
 from quorate.node.consensus.expiry import change_register_expiry
 from quorate.node.consensus.path import ConsensusPath
 from quorate.node.context import NodeContext
@@ -44,7 +43,6 @@ from quorate.node.plain.replacing import PlainPut
 from quorate.node.requests import PutRequest
 from quorate.node.storage import NodeStorage
 from quorate.node.store import ExpiryRequest
-from quorate.node.transactions.lock_table import LockTable
 
 
 class Router(NodeContext):
@@ -63,14 +61,12 @@ class Router(NodeContext):
     ) -> None:
         super().__init__(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self.queues = KeyQueues(self.parts, self._serve_queued)
-        self.lock_table = LockTable(self)
-        self.deliveries = Deliveries(ports.number)
         self.leases = Leases(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
         self._plain = PlainPath(self, self.live_buckets, self.lone_writes, self.leases.requeuer)
         self._merging = MergingPath(self, self.live_buckets, self.lone_writes, self.leases)
-        self._consensus = ConsensusPath(self)
+        self.consensus = ConsensusPath(self, self.live_buckets, self.lone_writes, self.leases)
         self.coordinator = self._plain
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
@@ -83,7 +79,7 @@ class Router(NodeContext):
             request = self.live_buckets.of_get(request)
         bucket = self.view.bucket(request.bucket)
         if bucket.serialised:
-            self._consensus.get(Get(bucket, request, reply, remaining_ms))
+            self.consensus.get(Get(bucket, request, reply, remaining_ms))
         else:
             self._plain.get(Get(bucket, request, reply, remaining_ms))
 
@@ -100,7 +96,7 @@ class Router(NodeContext):
             request, reply = live
         bucket = self.view.bucket(request.bucket)
         if bucket.serialised:
-            self._consensus.put(Put(bucket, request, reply, remaining_ms))
+            self.consensus.put(Put(bucket, request, reply, remaining_ms))
         elif request.changes:
             self._merging.put(Put(bucket, request, reply, remaining_ms))
         else:
@@ -124,11 +120,11 @@ class Router(NodeContext):
             ExpiryOperation(self, self.leases.grantor, request, timeout_ms, reply).start()
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
-        return (self._consensus if bucket.serialised else self._plain).new_get(bucket, placement, key, r, timeout_ms)
+        return (self.consensus if bucket.serialised else self._plain).new_get(bucket, placement, key, r, timeout_ms)
 
     def _serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """The bucket's kind may have changed while the requests waited, so the path is chosen again."""
         if self.view.bucket_of(key).serialised:
-            self._consensus.serve_queued(key, requests, done)
+            self.consensus.serve_queued(key, requests, done)
         else:
             self._merging.serve_queued(key, requests, done)

@@ -7,7 +7,7 @@ the replicas hold the same decided value.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -20,27 +20,31 @@ from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.requests import GetReply, GetRequest
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
+from quorate.node.buckets.live_buckets import LiveBuckets
+from quorate.node.buckets.lone_writes import LoneWrites
+from quorate.node.consensus.completions import Deliveries
 from quorate.node.consensus.proposer import RegisterOperation
 from quorate.node.consensus.registers import is_being_written
+from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.crdt.path import OrderedForward, OrderedPath
 from quorate.node.expiry.key_epochs import holds_values
+from quorate.node.leases.service import Leases
 from quorate.node.path import request_of
 from quorate.node.plain.get import ExtendedGet, result_of
 from quorate.node.plain.put import WITHOUT_CONFLICTS
 from quorate.node.requests import PutRequest
+from quorate.node.transactions.lock_table import LockTable
 from quorate.node.transactions.protocol import RESERVE, is_ordinary
-
-if TYPE_CHECKING:
-    from quorate.node.router import Router
 
 
 class ConsensusPath(OrderedPath):
     """Coordinates the requests of registers."""
 
-    def __init__(self, router: Router) -> None:
-        super().__init__(router, router.live_buckets, router.lone_writes, router.leases)
-        self.router: Final = router
+    def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, leases: Leases) -> None:
+        super().__init__(node, live_buckets, lone_writes, leases)
+        self.lock_table: Final = LockTable(node)
+        self.deliveries: Final = Deliveries(node.ports.number)
 
     def get(self, get: Get) -> None:
         get.r = max(get.r, get.bucket.r)  # Fewer than a majority may have missed the last write.
@@ -83,20 +87,20 @@ class ConsensusPath(OrderedPath):
                 one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
             else:
                 others.append(one)
-        admitted = self.router.lock_table.admit(key, others)
+        admitted = self.lock_table.admit(key, others)
         if admitted:
-            RegisterOperation(self.router, key, admitted, done).start()
+            RegisterOperation(self.node, self.live_buckets, self.lock_table, key, admitted, done).start()
         else:
             done(key)
 
     def _new_forward(self, put: Put) -> ForwardOperation:
-        node, request = self.router, request_of(put)
+        node, request = self.node, request_of(put)
         # Number the write, so that it can be repeated. The sender of a transaction's step finds the outcome itself.
         if not request.operation and request.delivery is None and is_ordinary(request.step):
-            put.request, put.reply = node.deliveries.open(
+            put.request, put.reply = self.deliveries.open(
                 request, put.reply, node.storage.epochs.born, node.view.version
             )
-        return RegisterForward(node, put)
+        return RegisterForward(node, self.leases, put)
 
 
 class RegisterGet(ExtendedGet):
@@ -157,8 +161,8 @@ class RegisterGet(ExtendedGet):
 class RegisterForward(OrderedForward):
     """Forwards a write to the proposer. A numbered write is repeated freely, because registers apply it only once."""
 
-    def __init__(self, node: Router, put: Put) -> None:
-        super().__init__(node, node.leases, put)
+    def __init__(self, node: NodeContext, leases: Leases, put: Put) -> None:
+        super().__init__(node, leases, put)
         request = request_of(put)
         # A commit is not repeated here: an intent or a lock could refuse it before its completion record is read.
         self._is_numbered = request.delivery is not None and is_ordinary(request.step)

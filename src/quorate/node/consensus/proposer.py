@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from quorate.base.errors import Overloaded, PeerError, StorageError
 from quorate.base.failure import Failure, FailureKind
@@ -28,7 +28,7 @@ from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Actor, Dot, Record
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.net.messages import Status
-from quorate.node.buckets.live_buckets import RETIRED
+from quorate.node.buckets.live_buckets import RETIRED, LiveBuckets
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.proposals import OwnEvents, applied, apply_once, encoded
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register
@@ -41,6 +41,7 @@ from quorate.node.consensus.registers import (
     pending_of,
     register_of_peer,
 )
+from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import long_write_ms
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.pages.incremental_write import NeedsSteps
@@ -50,12 +51,10 @@ from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, precompute
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.intents import Blocked
+from quorate.node.transactions.lock_table import LockTable
 from quorate.node.transactions.protocol import APPLY, RESERVE, is_ordinary, needs_sync
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of
-
-if TYPE_CHECKING:
-    from quorate.node.router import Router
 
 BACKOFF_MS: Final = 8
 """Base of the random, exponential backoff between proposers that outbid each other."""
@@ -99,6 +98,8 @@ class RegisterOperation:
         "_held",
         "_id",
         "_key",
+        "_live_buckets",
+        "_lock_table",
         "_majority",
         "_node",
         "_others",
@@ -121,12 +122,16 @@ class RegisterOperation:
 
     def __init__(
         self,
-        node: Router,
+        node: NodeContext,
+        live_buckets: LiveBuckets,
+        lock_table: LockTable,
         key: bytes,
         requests: list[WaitingRequest],
         done: Callable[[bytes], None],
     ) -> None:
         self._node = node
+        self._live_buckets = live_buckets
+        self._lock_table = lock_table
         self._registers = node.storage.registers
         self._key = key
         self._requests = requests
@@ -181,7 +186,7 @@ class RegisterOperation:
         if not (bucket.serialised and placement.coordinates):
             self._fail("unavailable", "the key has moved to other nodes" if bucket.serialised else _CONVERTED)
             return
-        if view.has_bucket_epochs and node.live_buckets.ends(key, self._requests):
+        if view.has_bucket_epochs and self._live_buckets.ends(key, self._requests):
             self._fail("unavailable", RETIRED)
             return
         self._sides = placement.sides or (placement.write_replicas,)
@@ -631,7 +636,7 @@ class RegisterOperation:
         try:
             for one in requests:
                 if isinstance(one.outcome, Blocked):
-                    node.lock_table.block(self._key, one)
+                    self._lock_table.block(self._key, one)
                 else:
                     one.answer(one.outcome)
         finally:

@@ -18,11 +18,13 @@ from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutReply, PutRes
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.waits import pause, run
 from quorate.node.buckets.live_buckets import is_refusal
+from quorate.node.consensus.completions import Deliveries
 from quorate.node.consensus.watches import Watches
+from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_UNCHANGED, long_write_ms
+from quorate.node.leases.origin_nodes import OriginNodes
 from quorate.node.pages.replica.tree_builder import TreeBuilder
 from quorate.node.requests import PutRequest
-from quorate.node.router import Router
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS, OwnCommitRecords
 from quorate.node.transactions.intent_types import CommitRecord, Intent, KeyName, Step
@@ -56,8 +58,12 @@ _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limit
 class Committer:
     """Implements `node.transactions.protocol.Transactions`."""
 
-    def __init__(self, node: Router, backup_pause: BackupPause) -> None:
+    def __init__(
+        self, node: NodeContext, deliveries: Deliveries, origin_nodes: OriginNodes, backup_pause: BackupPause
+    ) -> None:
         self._node = node
+        self._deliveries = deliveries
+        self._origin_nodes = origin_nodes
         self._backup_pause = backup_pause
         self._read_speculatively = partial(read_speculatively, node)
         self.watches = Watches(node)
@@ -99,7 +105,7 @@ class Committer:
         born, version = node.storage.epochs.born, node.view.version
         # All attempts must name the same bucket epoch. A repeat with only the bucket's name would be refused.
         request = replace(request, bucket=self._live(_name(request))[0])
-        request, close = node.deliveries.open(request, _ignore, born, version)
+        request, close = self._deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
@@ -112,7 +118,7 @@ class Committer:
         return PutRequest(*_name(labelled), context=never, delete=True, condition=IF_UNCHANGED, delivery=delivery)
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
-        return self._node.leases.origin_nodes.attend(request, reply, has_left)
+        return self._origin_nodes.attend(request, reply, has_left)
 
     def bucket_epoch(self, bucket: bytes) -> int:
         return self._node.view.bucket_epochs.entry(bucket).live
@@ -164,7 +170,7 @@ class Committer:
 class _Commit:
     """One attempt to commit a transaction. Each attempt has its own transaction id."""
 
-    def __init__(self, node: Router, request: CommitRequest, distance_ms: int) -> None:
+    def __init__(self, node: NodeContext, request: CommitRequest, distance_ms: int) -> None:
         self._node = node
         self._request = request
         self._outcomes: list[Outcomes] = []
@@ -251,7 +257,7 @@ class _Commit:
         return sent_ms_ago < limits.COMMIT_MARK_KEPT_MS / 2 and self._node.view.version < self._ring_version + 2
 
 
-def _stopwatch(node: Router) -> Callable[[], float]:
+def _stopwatch(node: NodeContext) -> Callable[[], float]:
     """Return a function that gives the elapsed time by the faster clock: the monotonic one may stop in a suspend."""
     clock = node.ports.clock
     monotonic_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()

@@ -15,12 +15,13 @@ from typing import Any, Final
 from quorate.base import limits
 from quorate.base.keyspace import split_storage_key
 from quorate.net.waits import Wait, pause, run, together
+from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.requests import PutRequest
-from quorate.node.router import Router
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.intent_types import CommitRecord, Intent, KeyName, Pending, Step
 from quorate.node.transactions.intents import Blocked
+from quorate.node.transactions.lock_table import LockTable
 from quorate.node.transactions.protocol import (
     ABORT,
     ABORTED,
@@ -44,15 +45,16 @@ _ASK_INTERVAL_MS_MAX: Final = 50
 class Recovery:
     """Resolves the intents and removes the commit records that other coordinators have left in this node's keys."""
 
-    def __init__(self, node: Router, backup_pause: BackupPause) -> None:
+    def __init__(self, node: NodeContext, lock_table: LockTable, backup_pause: BackupPause) -> None:
         self._node = node
+        self._lock_table = lock_table
         self._ports = node.ports
         self._backup_pause = backup_pause
         self._open = node.storage.registers.open
         self._unblocking: set[bytes] = set()
         self._seen_ms: dict[tuple[bytes, int], float] = {}
         """(storage key, transaction) → when the background check first saw its intent or commit record."""
-        node.lock_table.on_blocked = self._on_blocked
+        lock_table.on_blocked = self._on_blocked
 
     def start(self) -> None:
         self._ports.scheduler.call_later(LOOK_INTERVAL_MS, lambda: run(self._look(), lambda _: self.start()))
@@ -87,7 +89,7 @@ class Recovery:
             run(self._unblock(key), lambda _: self._unblocking.discard(key))
 
     async def _unblock(self, key: bytes) -> None:
-        blocked, delay_ms = self._node.lock_table.blocked, _ASK_AFTER_MS
+        blocked, delay_ms = self._lock_table.blocked, _ASK_AFTER_MS
         transaction, since_ms = -1, 0.0
         while waiting := [one for one in blocked.get(key, ()) if not one.answered]:
             intent: Intent = waiting[0].outcome.intent
@@ -119,7 +121,7 @@ class Recovery:
         wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
         if is_rival:
             return wait_ms
-        return min(wait_ms, self._node.lock_table.patient_until_ms(write, since_ms) - since_ms)
+        return min(wait_ms, self._lock_table.patient_until_ms(write, since_ms) - since_ms)
 
     def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
         """Resolve an intent in this node's own queue, where the requests wait, even if the proposer has changed."""
