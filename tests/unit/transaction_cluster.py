@@ -95,8 +95,8 @@ class TransactionCluster(MembershipCluster):
         """The steps of the node's own transactions go to `put`. A compiled coordinator cannot be patched itself."""
         committer: Any = self.nodes[node].transactions()
         coordinator = self.nodes[node].coordinator
-        parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage", "deliveries")}
-        committer._coordinator = committer._marks._coordinator = SimpleNamespace(put=put, **parts)
+        parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage")}
+        committer._node = committer._commit_records._node = SimpleNamespace(put=put, **parts)
 
     def interrupt(self, node: int, action: int, commands: Commands = TRANSFER) -> None:
         """Kill the coordinator of a transaction just before that step."""

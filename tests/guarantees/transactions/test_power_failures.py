@@ -86,8 +86,8 @@ class Story:
             else:
                 coordinator.put(request, reply)
 
-        parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage", "deliveries")}
-        node.transactions()._coordinator = SimpleNamespace(put=put, **parts)
+        parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage")}
+        node.transactions()._node = SimpleNamespace(put=put, **parts)
         self.answers = self.send(self.table.multi(self.transfer))
         self.simulation.wait(lambda: bool(kept), "the step is never sent")
         return kept[0]
