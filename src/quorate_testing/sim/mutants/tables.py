@@ -33,8 +33,8 @@ def updates_leave_no_receipts(patches: Patches) -> None:
 
 @mutant("A key whose indexed field changes loses its old entry, and gets no new one.", ("index",), CALM, WHY)
 def a_changed_key_leaves_its_index(patches: Patches) -> None:
-    def of_indexes(self: IndexEntries, *arguments: Any) -> Any:
-        batch = genuine(self, *arguments)
+    def of_indexes(self: IndexEntries, *arguments: Any, **named: Any) -> Any:
+        batch = genuine(self, *arguments, **named)
         return [operation for operation in batch if operation[2] is None] or batch
 
     genuine = patches.replace(IndexEntries, "_of_indexes", of_indexes)

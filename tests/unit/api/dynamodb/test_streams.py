@@ -104,6 +104,19 @@ def test_the_stream_of_a_deleted_table_has_exactly_the_acknowledged_writes(clust
     assert {page.status for (page,) in pages} <= {200}
 
 
+@pytest.mark.slow
+def test_the_stream_of_a_table_in_one_region_is_not_copied_to_another() -> None:
+    cluster = TableCluster(6, regions=("eu", "us"))
+    arn = cluster.create(**stream())["LatestStreamArn"]
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(BUCKET.encode(), {"regions": "eu"}, reply))
+    cluster.until_steady()
+    cluster.ask("PutItem", Item=item(pk="a"))
+    assert len(cluster.records(arn)) == 1
+    cluster.ask("DeleteTable")
+    with pytest.raises(Refused, match="ResourceNotFound"):
+        cluster.records(arn)
+
+
 def test_upkeep_finishes_copying_a_long_stream(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catalog, "_COPY_MS", 0)
     monkeypatch.setattr(deleted_streams, "_PAGES_PER_STEP", 2)
