@@ -58,7 +58,8 @@ class NodeStorage(Storage):
         self.withheld = Withheld(ports, view, self.registers.traced)
 
     def _open_versions(self, ports: Ports) -> NewVersions:
-        self.new_versions = NodeVersions(ports.number, self.epochs, self.hybrid_clock, ports.clock, self._node_view)
+        self.new_versions = NodeVersions(ports.number, self.epochs, self.hybrid_clock, ports.clock)
+        self.new_versions.view = self._node_view
         return self.new_versions
 
     def _open_values(self, ports: Ports) -> Values:

@@ -13,12 +13,9 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
-from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, winner
-from quorate.dynamo.versions.epochs import Epochs
-from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.new_versions import COUNTER_MAX, Coordinated, NewVersions, limit_siblings
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
@@ -214,11 +211,8 @@ def _as_later_round(made: Coordinated) -> Coordinated:
 class NodeVersions(NewVersions):
     """Makes the versions that a full node coordinates: puts, their retries and second rounds, and element writes."""
 
-    def __init__(
-        self, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock, view: NodeView
-    ) -> None:
-        super().__init__(member, epochs, hybrid_clock, clock)
-        self._view = view
+    view: NodeView
+    """Set by the storage that creates this."""
 
     def coordinate(  # type: ignore[override]
         self,
@@ -274,7 +268,7 @@ class NodeVersions(NewVersions):
     def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
         if request.delete:
             # Deletes with a context are backdated during a conversion (`node.buckets.conversion_rules`).
-            is_backdated = not replaces_all and self._view.bucket_of(key).converting
+            is_backdated = not replaces_all and self.view.bucket_of(key).converting
             return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
         now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
         kind, expiry_ms = request.lifetime(ttl_ms, now_ms)
@@ -438,7 +432,7 @@ class NodeVersions(NewVersions):
         if event is not None:
             elements, resets = sent.elements, told.marks
             # During a conversion, the put could lose to any value (`node.buckets.conversion_rules`).
-            may_lose = event.time <= told.time or self._view.bucket_of(key).converting
+            may_lose = event.time <= told.time or self.view.bucket_of(key).converting
             if may_lose or not set(told.ended).issubset(event.ended) or resets:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
                 after = max(event.time, told.time, context_of(here).time)
