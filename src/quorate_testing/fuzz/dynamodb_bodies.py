@@ -43,6 +43,8 @@ _KEY: Final = '"TableName":"things","Key":{"id":{"S":"$"}}'
 _ITEM: Final = '"Item":{"id":{"S":"$"},"a":@}'
 _KEYS: Final = ",".join(['{"id":{"S":"%d"}}' % number for number in range(KEYS)])  # noqa: UP031
 _CONTAINS: Final = " OR ".join(["contains(a,:v)"] * 200)
+_SELECTS: Final = ",".join([f'{{"Statement":"SELECT * FROM things WHERE id=\'{number}\'"}}' for number in range(KEYS)])
+_UPDATE: Final = '{"Statement":"UPDATE things SET a=? WHERE id=\'$\'","Parameters":[@]}'
 REQUESTS: Final = (
     *[("PutItem", f'{{"TableName":"things",{_ITEM},"ReturnValues":"ALL_OLD"}}')] * 4,
     ("PutItem", '{"TableName":"things","Item":{"id":{"S":"$"},<"#":{"N":"1"}>}}'),
@@ -63,6 +65,12 @@ REQUESTS: Final = (
     ("BatchWriteItem", '{"RequestItems":{"things":[<{}>]}}'),
     ("TransactGetItems", f'{{"TransactItems":[{{"Get":{{{_KEY}}}}},{{"Get":{{{_KEY}}}}}]}}'),
     ("TransactWriteItems", f'{{"TransactItems":[{{"Put":{{"TableName":"things",{_ITEM}}}}},{{"Delete":{{{_KEY}}}}}]}}'),
+    ("ExecuteStatement", "{\"Statement\":\"INSERT INTO things VALUE {'id':'$','a':[?,?]}\",\"Parameters\":[@,@]}"),
+    ("ExecuteStatement", '{"Statement":"SELECT a,id FROM things WHERE a IN [<#>] OR contains(a,?)","Parameters":[@]}'),
+    ("ExecuteStatement", '{"Statement":"SELECT * FROM things WHERE id IN [<?>]","Parameters":[<{"S":"#"}>]}'),
+    ("BatchExecuteStatement", f'{{"Statements":[{_SELECTS}]}}'),
+    ("BatchExecuteStatement", '{"Statements":[<{"Statement":"DELETE FROM things WHERE id=\'#\'"}>]}'),
+    ("ExecuteTransaction", f'{{"TransactStatements":[{_UPDATE},{_UPDATE}]}}'),
     ("CreateTable", '{"TableName":"other","KeySchema":[],"Tags":[<{"Key":"#","Value":""}>]}'),
 )
 CREATE: Final = (
