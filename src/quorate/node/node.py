@@ -7,9 +7,8 @@ shorter assembly, with only the paper's parts.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -54,11 +53,9 @@ from quorate.node.listing.live_listing import list_page
 from quorate.node.listing.messages import Scan, ScanReply
 from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.confirmation import confirm_ring
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.service import RingService
-from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.replica.collector import PageCollector
 from quorate.node.pages.replica.transfer import PageTransfer
@@ -70,7 +67,7 @@ from quorate.node.peers.peers import NodePeers
 from quorate.node.peers.publishing import Publishing
 from quorate.node.peers.stopping import OrderlyStop
 from quorate.node.regions.messages import FarWrite
-from quorate.node.regions.moved_copies import MovedCopy, begin_move
+from quorate.node.regions.moved_copies import begin_move
 from quorate.node.repair.anti_entropy import NodeAntiEntropy
 from quorate.node.repair.handoff import NodeHandoff
 from quorate.node.repair.saved_trees import start_trees, stop_trees
@@ -86,14 +83,9 @@ from quorate.node.restore.restoring import Restoring
 from quorate.node.router import Router
 from quorate.node.storage import NodeStorage
 from quorate.node.store import (
-    NO_REMEDY,
     Admin,
     ExpiryRequest,
     HistoryBounds,
-    KeysPage,
-    KeysRequest,
-    MembershipChange,
-    Remedy,
 )
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.held_keys import HeldKeys
@@ -142,29 +134,22 @@ class Node:
         self.on_message: Callable[[int, PeerMessage, float], None] = peers.dispatch.deliver
         """`PeerHandler.on_message`. It is the dispatcher's own method, which saves a call for each message."""
         rings.on_message = self.on_message
-        self.incarnations = Incarnations(ports, view, peers, rings, storage, bootstrap, self.on_disk_failed)
         self.coordinator = Router(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
+        self.incarnations = Incarnations(self.coordinator, self.on_disk_failed)
         self.replica = ExtendedReplica(self.coordinator)
         self.scanner = Scanner(self.coordinator)
-        self.introductions = Introductions(ports, view, peers, self._state, self.on_introduced)
-        self.newcomers = Newcomers(ports, rings, peers.dispatch, self.introductions.begin)
+        self.introductions = Introductions(self.coordinator, self._state, self.on_introduced)
+        self.newcomers = Newcomers(self.coordinator, self.introductions.begin)
         self.ring_service = RingService(
-            ports,
-            read_only_mode,
-            view,
-            peers,
-            load,
-            rings,
-            storage,
-            bootstrap,
-            self.scanner,
-            own,
-            software,
-            on_departed,
-            self.newcomers.on_member,
+            self.coordinator, self.scanner, own, software, on_departed, self.newcomers.on_member
         )
         self._make_background_work()
         self._make_transactions()
+        self._offer_cluster_changes()
+        self.connected = peers.connected
+        """True for a member between `on_introduced` and `on_disconnected`."""
+        self.keys = partial(list_page, self.coordinator, self.scanner)
+        self.begin_move = partial(begin_move, self.coordinator)
         self.get: Callable[[GetRequest, GetReply], None] = self.coordinator.get
         self.put: Callable[[PutRequest, PutReply], None] = self.coordinator.put
         self.change_expiry = self.coordinator.change_expiry
@@ -182,7 +167,7 @@ class Node:
         try:
             start_trees(self.ports.engine, self.storage.trees)
             self.storage.completions.load(self._is_newborn)
-            self._mark_receipts()
+            self._save_completeness()
             self.bootstrap.restore()
             self.missed.start()
             self.register_votes.start()
@@ -205,7 +190,7 @@ class Node:
         self.disk_watch.check()
         self.storage.epochs.start(ready)
 
-    def _mark_receipts(self) -> None:
+    def _save_completeness(self) -> None:
         try:
             self.storage.completions.save_completeness()
         except StorageError as error:
@@ -285,9 +270,6 @@ class Node:
         self.peers.requests.on_disconnected(member)
         self._committer.watches.on_disconnected(member)
 
-    def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
-        self.ring_service.candidates.on_candidacy(message, answer)
-
     def on_removed(self, reason: str) -> None:
         """Stop serving, because a member reports that this node was removed from the cluster."""
         self._end(f"this node was removed from the cluster: {reason}")
@@ -301,9 +283,6 @@ class Node:
     def transactions(self) -> Committer:
         return self._committer
 
-    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
-        return begin_move(self.coordinator, source, target)
-
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
         far, options = self.coordinator.place(self.view.bucket(bucket), bucket, key)[1].far, self.ports.options
         reaches_all = all(any(map(self.peers.usable, write_replicas)) for write_replicas in far)
@@ -313,12 +292,6 @@ class Node:
         partition = self.coordinator.place(self.view.bucket(bucket), bucket, key)[0]
         return self.storage.pages.of(storage_key(partition, self.view.bucket_epochs.read_as(bucket), key))
 
-    def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
-        self.page_transfer.read(missing, reply)
-
-    def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
-        list_page(self.coordinator, self.scanner, request, reply)
-
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         try:
             check_bucket_name(bucket)
@@ -327,12 +300,6 @@ class Node:
             reply(Failure("caller", str(error)))
             return
         self.inspection.where(bucket, key, reply)
-
-    def status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self.inspection.status(reply)
-
-    def staleness(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        self._staleness.ask(bucket, reply)
 
     def buckets(self) -> dict[bytes, BucketProperties]:
         return {name: found.properties for name, found in sorted(self.view.named().items())}
@@ -356,38 +323,6 @@ class Node:
     def repair_status(self, reply: Callable[[Admin | Failure], None]) -> None:
         self._repair.status(lambda document: reply(Admin(document)))
 
-    def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
-        self.ring_service.buckets.set(bucket, changes, reply)
-
-    def plan(self, change: MembershipChange, reply: Callable[[Admin | Failure], None]) -> None:
-        self.ring_service.reconfiguration.plan(change, reply)
-
-    def commit(self, change: MembershipChange, plan_id: str, reply: Callable[[Admin | Failure], None]) -> None:
-        self.ring_service.reconfiguration.commit(change, plan_id, reply)
-
-    def abort(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self.ring_service.reconfiguration.abort(reply)
-
-    def force(
-        self,
-        lost: list[str],
-        reply: Callable[[Admin | Failure], None],
-        even_if_running: bool = False,
-        remedy: Remedy = NO_REMEDY,
-    ) -> None:
-        self.ring_service.reconfiguration.force(lost, reply, even_if_running, remedy)
-
-    def preview_force(
-        self, lost: list[str], reply: Callable[[Admin | Failure], None], remedy: Remedy = NO_REMEDY
-    ) -> None:
-        self.ring_service.reconfiguration.preview_force(lost, reply, remedy)
-
-    def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self.ring_service.progress.transfers(reply)
-
-    def members(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self.ring_service.progress.members(reply)
-
     def ring(self) -> StagedRing:
         return self.view.ring
 
@@ -400,10 +335,6 @@ class Node:
     def self_number(self) -> int:
         return self.ports.number
 
-    def connected(self, member: int) -> bool:
-        """True between `on_introduced` and `on_disconnected`."""
-        return self.peers.connected(member)
-
     def reachable(self, member: int) -> bool:
         """True for a connected peer that is not suspected, and for this node itself while it serves."""
         return self.peers.usable(member) and (member != self.ports.number or self.serves)
@@ -413,9 +344,6 @@ class Node:
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
         run(confirm_ring(self.ports, self.view, self.peers, self.rings), reply)
-
-    def lacking(self) -> str:
-        return self.readiness.lacking()
 
     def when_serving(self, callback: Callable[[], None]) -> None:
         """Call `callback` when this node starts serving, or immediately if it already does."""
@@ -432,10 +360,6 @@ class Node:
     @property
     def measures(self) -> Measures:
         return self.load.measures
-
-    def report(self) -> dict[str, Any]:
-        """This node's part of `quorate status`."""
-        return self.inspection.report()
 
     # --- for checks ---
 
@@ -462,13 +386,28 @@ class Node:
         self.view.stop_serving()
         self.read_only_mode.enter(Cause.ENDED, reason)
 
+    def _offer_cluster_changes(self) -> None:
+        """Bind the operations on members, buckets, users and secrets to the parts that perform them."""
+        ring_service = self.ring_service
+        reconfiguration = ring_service.reconfiguration
+        self.on_candidacy = ring_service.candidates.on_candidacy
+        self.plan = reconfiguration.plan
+        self.commit = reconfiguration.commit
+        self.abort = reconfiguration.abort
+        self.force = reconfiguration.force
+        self.preview_force = reconfiguration.preview_force
+        self.transfers = ring_service.progress.transfers
+        self.members = ring_service.progress.members
+        self.set_bucket = ring_service.buckets.set
+        self.rotate_secret = ring_service.secrets.take
+        self.feature_level, self.raise_feature_level = ring_service.levels.show, ring_service.levels.raise_level
+        self.set_user, self.delete_user = ring_service.users.set, ring_service.users.delete
+
     def _make_background_work(self) -> None:
         """Build the parts that repair replicas, remove tombstones and report on both."""
         ports, view, peers, load = self.ports, self.view, self.peers, self.load
         rings, storage, bootstrap = self.rings, self.storage, self.bootstrap
         ring_service, introductions = self.ring_service, self.introductions
-        self.rotate_secret = ring_service.secrets.take
-        self.feature_level, self.raise_feature_level = ring_service.levels.show, ring_service.levels.raise_level
         self.missed = MissedCollections(self.coordinator, introductions)
         introductions.on_state += [self.missed.on_state, self._on_peer_state]
         bootstrap.introduce = introductions.begin
@@ -478,7 +417,6 @@ class Node:
         self._repair = Repair(self.coordinator, self.anti_entropy)
         restoring = Restoring(self.coordinator)
         self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.take, restoring.hold
-        self.set_user, self.delete_user = ring_service.users.set, ring_service.users.delete
         self.collector = TombstoneCollector(self.coordinator, ring_service.has_guests)
         self.incarnations.on_restarted = self.collector.forget_proofs
         self.sweep = Sweep(self.coordinator, self.collector)
@@ -488,7 +426,7 @@ class Node:
         self.ask = self.incarnations.ask
         ring_service.on_ring = [self.missed.on_ring, self.anti_entropy.on_ring, self.sweep.on_ring]
         self.held_keys = HeldKeys(self.coordinator, self.missed.meet)
-        self._staleness = Staleness(self.coordinator)
+        self.staleness = Staleness(self.coordinator).ask
         self.readiness = Readiness(self.coordinator, ring_service.gossip.facts_of)
         self.inspection = Inspection(
             self.coordinator,
@@ -498,13 +436,15 @@ class Node:
             ring_service.out_of_touch,
             self.readiness.lacking,
         )
+        self.lacking = self.readiness.lacking
+        self.status = self.inspection.status
+        self.report = self.inspection.report
         self._make_pages()
 
     def _make_pages(self) -> None:
-        self.page_transfer = PageTransfer(self.ports, self.read_only_mode, self.view, self.peers, self.storage.pages)
-        self.page_collector = PageCollector(
-            self.ports, self.read_only_mode, self.load, self.storage, self.page_transfer
-        )
+        self.page_transfer = PageTransfer(self.coordinator)
+        self.page_collector = PageCollector(self.coordinator, self.page_transfer)
+        self.fetch_pages = self.page_transfer.read
         self.storage.pages.own_record = self._merged_record
 
     def _merged_record(self, key: bytes) -> Record | None:
@@ -562,10 +502,10 @@ class Node:
         }
         self.peers.dispatch.register(handlers)
         has_moves = self.coordinator.leases.locks.awaits_release
-        stop = OrderlyStop(self.ports, self.view, self.peers, self.load, self.introductions, has_moves)
+        stop = OrderlyStop(self.coordinator, self.introductions, has_moves)
         self.announce_stop = stop.announce
         self.count: Callable[[str], None] = self.ports.count
-        publishing = Publishing(self.ports, self.view, self.peers.dispatch)
+        publishing = Publishing(self.coordinator)
         self.publish, self.on_published = publishing.publish, publishing.receive
 
     def _serve_forwarded(

@@ -25,15 +25,14 @@ from quorate.base.keyspace import check_bucket_name
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.buckets.bucket_survey import Survey, survey
 from quorate.node.buckets.table_names import is_for_tables
+from quorate.node.context import NodeContext
 from quorate.node.listing.scanner import Scanner
-from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
@@ -71,24 +70,14 @@ CHANGES_SHOWN_MAX: Final = 64
 class BucketChanges:
     """Handles the requests to this node that change a bucket's properties."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
-        decisions: RingDecisions,
-        scanner: Scanner,
-        hints: HintStore,
-        traces: TraceSurvey,
-    ) -> None:
+    def __init__(self, node: NodeContext, decisions: RingDecisions, scanner: Scanner, traces: TraceSurvey) -> None:
         self._traces = traces
         self._scanner = scanner
-        self._hints = hints
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
+        self._hints = node.storage.hints
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
         self._decisions = decisions
         self._watches_switches = False
 

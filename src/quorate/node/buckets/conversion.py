@@ -22,13 +22,7 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
     SCAN_RECORDS_PER_OPERATION,
 )
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gossip import RingRank
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.parts import Parts
-from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
@@ -36,14 +30,12 @@ from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.registers import pending_in
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
-from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.repair.streamer import Chunk, Copy, Pace, Range, RangeStreamer, range_of
 from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.retries.late_attempts import LateAttempts
-from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import HoldsReply
 from quorate.node.transactions.intent_types import Pending
 
@@ -62,26 +54,15 @@ class _PlanEnded(Exception):
 class Conversion:
     """Runs this node's walk for each conversion that the ring begins."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: Peers,
-        load: Load,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-        plan_bootstrap: PlanBootstrap,
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._background = load.background
-        self._streamer = RangeStreamer(Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap))
-        self._rings = rings
-        self._storage = storage
-        self._bootstrap = bootstrap
+    def __init__(self, node: NodeContext, plan_bootstrap: PlanBootstrap) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._background = node.load.background
+        self._streamer = RangeStreamer(node.parts)
+        self._rings = node.rings
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
         self._plan_bootstrap = plan_bootstrap
         self._rank: RingRank | None = None
         """Identifies the ring that began the running conversion. A walk with another rank ends."""

@@ -16,15 +16,13 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
-from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
 from quorate.dynamo.ring.view import BucketView
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.buckets.late_write_rules import REPLY_DELAY_MS, could_acknowledge
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
@@ -33,7 +31,6 @@ from quorate.node.membership.regions import shown_region
 from quorate.node.membership.view import NodeView
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.restore.write_holds import WriteHolds
-from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin, BucketEpochStep
 from quorate.node.transactions.partial_transactions import LostDisks
 from quorate.node.transactions.trace_survey import TraceSurvey
@@ -55,23 +52,14 @@ Change = Callable[[ClusterMetadata, int], BucketEpochs]
 class BucketEpochChanges:
     """Handles the requests to this node that delete, flush, load or roll back buckets."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
-        decisions: RingDecisions,
-        storage: NodeStorage,
-        traces: TraceSurvey,
-    ) -> None:
+    def __init__(self, node: NodeContext, decisions: RingDecisions, traces: TraceSurvey) -> None:
         self._traces = traces
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
         self._decisions = decisions
-        self._hints = storage.hints
+        self._hints = node.storage.hints
 
     def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
         """Delete buckets with all their epochs, as described for `node.store.ClusterAdmin.delete_buckets`."""

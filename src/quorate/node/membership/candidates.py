@@ -21,17 +21,14 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, WORKERS_MAX
 from quorate.base.members import Member
-from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
-from quorate.dynamo.gossip.peers import Peers
 from quorate.net.address import split_address
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.metadata import without_secrets
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.reachable_members import Present, find_reachable
 from quorate.node.membership.secrets import id_of_key
-from quorate.node.membership.view import NodeView
 from quorate.node.membership.workers import called
 
 log = logging.getLogger(__name__)
@@ -45,11 +42,11 @@ assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be join
 class Candidates:
     """The candidates that this node has recently heard from."""
 
-    def __init__(self, ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing) -> None:
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
+    def __init__(self, node: NodeContext) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
         self._heard: dict[str, tuple[Candidacy, float]] = {}
 
     def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:

@@ -17,13 +17,8 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.limits import RING_POLL_INTERVAL_MS
-from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.transition import Stage, Transition
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.view import NodeView
-from quorate.node.storage import NodeStorage
+from quorate.node.context import NodeContext
 
 log = logging.getLogger(__name__)
 
@@ -36,22 +31,13 @@ LINGER_MIN_MS: Final = 2.0 * RING_POLL_INTERVAL_MS
 class Departure:
     """Watches for this node's removal from the ring, and calls `on_departed` when it has nothing left to do."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        load: Load,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        on_departed: Callable[[], None],
-    ) -> None:
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._load = load
-        self._rings = rings
-        self._storage = storage
+    def __init__(self, node: NodeContext, on_departed: Callable[[], None]) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._load = node.load
+        self._rings = node.rings
+        self._storage = node.storage
         self.left: Callable[[], int] = lambda: 0
         """Returns the number of partitions of which this node still holds records. `Node` sets it."""
         self._handed_over = 0

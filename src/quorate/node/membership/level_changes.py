@@ -15,15 +15,12 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.members import Member
-from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
 from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import known_everywhere
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
-from quorate.node.membership.view import NodeView
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.store import Admin
 
@@ -37,13 +34,11 @@ Supported = dict[str, int | None]
 class LevelChanges:
     """Carries out an operator's commands to show and raise the feature level."""
 
-    def __init__(
-        self, ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
-    ) -> None:
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
+    def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
         self._decisions = decisions
 
     def show(self, reply: Reply) -> None:

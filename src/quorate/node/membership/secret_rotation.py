@@ -20,17 +20,14 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
 from quorate.net.waits import run
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.membership.secrets import KEY_BYTES, ClusterSecret
-from quorate.node.membership.view import NodeView
 from quorate.node.store import Admin, RotationStep
 
 ASK_TIMEOUT_MS: Final = 500.0
@@ -41,20 +38,12 @@ Reply = Callable[[Admin | Failure], None]
 class SecretRotation:
     """Carries out an operator's commands to rotate the secrets."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
-        decisions: RingDecisions,
-        has_guests: Callable[[], bool],
-    ) -> None:
+    def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
         """`has_guests()` returns whether a removed node may still have data to hand over."""
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
         self._decisions = decisions
         self._has_guests = has_guests
 

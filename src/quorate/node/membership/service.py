@@ -6,17 +6,13 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.members import Member
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gossiper import GossipRounds
-from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.buckets.conversion import Conversion
 from quorate.node.buckets.epoch_changes import BucketEpochChanges
+from quorate.node.context import NodeContext
 from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.candidates import Candidates
-from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.departure import Departure
 from quorate.node.membership.level_changes import LevelChanges
 from quorate.node.membership.paxos.decisions import RingDecisions
@@ -29,9 +25,6 @@ from quorate.node.membership.plans.progress import Progress
 from quorate.node.membership.plans.reconfiguration import Reconfiguration
 from quorate.node.membership.reachable_members import answer_reachable_asks
 from quorate.node.membership.secret_rotation import SecretRotation
-from quorate.node.membership.view import NodeView
-from quorate.node.peers.peers import NodePeers
-from quorate.node.storage import NodeStorage
 from quorate.node.transactions.emptied_check import EmptiedCheck
 from quorate.node.transactions.trace_survey import TraceSurvey
 from quorate.node.users.changes import UserChanges
@@ -46,14 +39,7 @@ class RingService:
 
     def __init__(
         self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: NodePeers,
-        load: Load,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
+        node: NodeContext,
         scanner: Scanner,
         own: Member,
         software: str,
@@ -61,8 +47,8 @@ class RingService:
         on_member_connected: Callable[[int], None],
     ) -> None:
         """`on_member_connected(number)` is called when a peer that is already connected becomes a member."""
-        self._ports, self._view, self._peers = ports, view, peers
-        self._rings, self._storage = rings, storage
+        self._ports, self._view, self._peers = node.ports, node.view, node.peers
+        self._rings, self._storage = node.rings, node.storage
         self._own, self._on_member_connected = own, on_member_connected
         self.on_ring: list[Callable[[], None]] = []
         """Called in order after each switch to a newer ring, once the parts of this class have seen it."""
@@ -70,46 +56,40 @@ class RingService:
         """The former members that may still hand over data, each with the monotonic time until which it may."""
         self._guests: list[int] = []
         """All former members that may connect: the lingering ones, and those that were removed while unreachable."""
-        self._known = dict(view.names)
+        self._known = dict(node.view.names)
         """The members of the previous ring, to detect joins and departures."""
-        self._secrets = view.metadata.secrets
+        self._secrets = node.view.metadata.secrets
         """The secrets of the previous ring, to detect that one was dropped."""
-        self.decisions = decisions = RingDecisions(ports, read_only_mode, view, peers, rings)
-        self._recovery = VoterRecovery(ports, view, rings)
+        self.decisions = decisions = RingDecisions(node)
+        self._recovery = VoterRecovery(node)
         self.gossip = gossip = GossipRounds(
-            ports,
-            rings,
+            node.ports,
+            node.rings,
             own,
             software,
-            lambda: bootstrap.lacks_writes() or bool(storage.emptied.notice),
-            peers.clocks.on_time,
+            lambda: node.bootstrap.lacks_writes() or bool(node.storage.emptied.notice),
+            node.peers.clocks.on_time,
         )
-        self.plan_bootstrap = PlanBootstrap(
-            ports, read_only_mode, view, peers, rings, storage, bootstrap, self._on_filled
-        )
-        self.conversion = Conversion(
-            ports, read_only_mode, view, peers, load, rings, storage, bootstrap, self.plan_bootstrap
-        )
-        driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_bootstrap, storage.emptied)
+        self.plan_bootstrap = PlanBootstrap(node, self._on_filled)
+        self.conversion = Conversion(node, self.plan_bootstrap)
+        driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
         self._plan_driver = driver
-        self.candidates = Candidates(ports, view, peers, rings)
-        self._survey = TraceSurvey(ports, view, peers, storage, bootstrap, gossip.facts_of)
-        self._emptied = EmptiedCheck(ports, view, peers, rings, storage, bootstrap)
-        self.progress = Progress(ports, peers, rings, self.candidates, gossip, self.plan_bootstrap, driver)
-        self.reconfiguration = Reconfiguration(
-            ports, view, peers, rings, decisions, self.candidates, self.progress, self._survey
-        )
-        self.buckets = BucketChanges(ports, view, peers, rings, decisions, scanner, storage.hints, self._survey)
-        self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
-        self.users = UserChanges(ports, view, peers, rings, decisions)
-        self.bucket_epochs = BucketEpochChanges(ports, view, peers, rings, decisions, storage, self._survey)
-        self.levels = LevelChanges(ports, view, peers, rings, decisions)
-        rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
-        self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)
-        rings.on_adopted, rings.on_connection = self._on_ring, self._emptied.on_connected
-        register_paxos(peers.dispatch, rings, decisions, self._recovery)
-        answer_reachable_asks(peers)
-        peers.dispatch.register(gossip.handlers())
+        self.candidates = Candidates(node)
+        self._survey = TraceSurvey(node.ports, node.view, node.peers, node.storage, node.bootstrap, gossip.facts_of)
+        self._emptied = EmptiedCheck(node.ports, node.view, node.peers, node.rings, node.storage, node.bootstrap)
+        self.progress = Progress(node, self.candidates, gossip, self.plan_bootstrap, driver)
+        self.reconfiguration = Reconfiguration(node, decisions, self.candidates, self.progress, self._survey)
+        self.buckets = BucketChanges(node, decisions, scanner, self._survey)
+        self.secrets = SecretRotation(node, decisions, self.has_guests)
+        self.users = UserChanges(node, decisions)
+        self.bucket_epochs = BucketEpochChanges(node, decisions, self._survey)
+        self.levels = LevelChanges(node, decisions)
+        node.rings.on_fork = RingForks(node, decisions, self.buckets).keep_both
+        self.departure = Departure(node, on_departed)
+        node.rings.on_adopted, node.rings.on_connection = self._on_ring, self._emptied.on_connected
+        register_paxos(node.peers.dispatch, node.rings, decisions, self._recovery)
+        answer_reachable_asks(node.peers)
+        node.peers.dispatch.register(gossip.handlers())
 
     def start(self) -> None:
         self._emptied.start()

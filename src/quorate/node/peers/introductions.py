@@ -13,12 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.view import NodeView
+from quorate.node.context import NodeContext
 from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
-from quorate.node.peers.peers import NodePeers
 
 FIRST_TIMEOUT_MS: Final = 500
 TIMEOUT_MAX_MS: Final = 8_000
@@ -31,17 +29,12 @@ class Introductions:
     """Exchanges introductions with each peer that connects."""
 
     def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: NodePeers,
-        state: Callable[[], StoreState],
-        on_introduced: Callable[[int], None],
+        self, node: NodeContext, state: Callable[[], StoreState], on_introduced: Callable[[int], None]
     ) -> None:
         """`state()` describes this node's store. `on_introduced(member)` is called when a member may be used."""
-        self._ports = ports
-        self._view = view
-        self._peers = peers
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
         self._state = state
         self._on_introduced = on_introduced
         self._rounds = 0

@@ -29,16 +29,12 @@ from msgspec.structs import replace
 
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
-from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.gather import ask
 from quorate.dynamo.gossip.messages import Probe
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.versions.actor import EPOCH_MASK
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.paxos.protocol import majority
-from quorate.node.membership.view import NodeView
 from quorate.node.peers.incarnations import (
     COEXISTENCE_MS,
     CONTACTS_MAX,
@@ -52,7 +48,6 @@ from quorate.node.peers.incarnations import (
     encode_greeting,
     judge,
 )
-from quorate.node.storage import NodeStorage
 from quorate.storage.documents import load_whole, sealed
 
 log = logging.getLogger(__name__)
@@ -141,40 +136,31 @@ class _Known:
 class Incarnations:
     """Tracks this store's incarnations and the latest ones of each peer, and exchanges them in greetings."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-        on_failure: Callable[[StorageError], None],
-    ) -> None:
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
-        self._storage = storage
-        self._bootstrap = bootstrap
+    def __init__(self, node: NodeContext, on_failure: Callable[[StorageError], None]) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
         self._on_failure = on_failure
-        self._began_ms = self._watching_ms = ports.clock.monotonic_ms()
+        self._began_ms = self._watching_ms = node.ports.clock.monotonic_ms()
         """When the current incarnation began, and since when this process has run without a stall."""
-        self._clocks = (self._began_ms, ports.clock.wall_ms())
+        self._clocks = (self._began_ms, node.ports.clock.wall_ms())
         """The monotonic clock and the wall clock at the last check."""
         self._looks = 0
-        raw = load_whole(ports.engine, INCARNATIONS_KEY)  # If it is damaged, rely on what the peers remember.
+        raw = load_whole(node.ports.engine, INCARNATIONS_KEY)  # If it is damaged, rely on what the peers remember.
         stored = self._last = (
             _StoredIncarnations([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_StoredIncarnations)
         )
-        self._incarnations = [*stored.incarnations, storage.epochs.born][-INCARNATIONS_MAX:]
+        self._incarnations = [*stored.incarnations, node.storage.epochs.born][-INCARNATIONS_MAX:]
         self._disk = stored.disk or self._incarnations[0]
         self._known = {member: _Known(*met) for member, met in stored.met.items()}
         self.on_restarted: Callable[[], None] = lambda: None
         """Called when a peer has a new incarnation, and has therefore lost whatever it kept only in memory."""
         self._attested: dict[int, bool] = {}
         """For each member that has sent a greeting, whether it knows of no later incarnation of this store."""
-        self._votes_attested = not view.other_numbers
+        self._votes_attested = not node.view.other_numbers
         """True if, at the last check, enough members knew of no later incarnation for this node to vote."""
         self._recent = stored.recent
         self._save()

@@ -14,12 +14,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip import gossip
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
-from quorate.net.dispatch import Dispatch
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.paxos import protocol as consensus
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.peers.messages import Introduction, IntroductionReply
@@ -47,15 +45,15 @@ _HARMLESS: Final = (
 class Newcomers:
     """Filters the messages of peers that are not in this node's ring yet."""
 
-    def __init__(self, ports: Ports, rings: CurrentRing, dispatch: Dispatch, introduce: Callable[[int], None]) -> None:
+    def __init__(self, node: NodeContext, introduce: Callable[[int], None]) -> None:
         """`introduce(member)` starts the introduction to a peer that has become a member."""
         self._introduce = introduce
-        self._ports = ports
-        self._rings = rings
-        self._dispatch = dispatch
+        self._ports = node.ports
+        self._rings = node.rings
+        self._dispatch = node.peers.dispatch
         self._introductions: dict[int, tuple[PeerMessage, float]] = {}
         """Each newcomer's latest introduction, with its age, held back until it becomes a member."""
-        dispatch.refuses_newcomer = self._refuses
+        node.peers.dispatch.refuses_newcomer = self._refuses
 
     def on_connected(self, member: int) -> None:
         view = self._rings.view

@@ -13,9 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
-from quorate.base.node_ports import Ports
-from quorate.net.dispatch import Dispatch
-from quorate.node.membership.view import NodeView
+from quorate.node.context import NodeContext
 from quorate.node.peers.messages import Published
 
 Deliver = Callable[[bytes, bytes, bool], None]
@@ -25,11 +23,11 @@ Deliver = Callable[[bytes, bytes, bool], None]
 class Publishing:
     """Sends this node's published messages to its peers, and receives theirs."""
 
-    def __init__(self, ports: Ports, view: NodeView, dispatch: Dispatch) -> None:
-        self._ports: Final = ports
-        self._view: Final = view
+    def __init__(self, node: NodeContext) -> None:
+        self._ports: Final = node.ports
+        self._view: Final = node.view
         self._deliver: Deliver = lambda channel, message, sharded: None
-        dispatch.register({Published: self._on_published})
+        node.peers.dispatch.register({Published: self._on_published})
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
         """Send a message to all other nodes."""

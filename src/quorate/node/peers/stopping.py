@@ -10,13 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.messages import Probe
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.load import Load
 from quorate.net.waits import pause, run
-from quorate.node.membership.view import NodeView
+from quorate.node.context import NodeContext
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import Stopping
 
@@ -30,23 +27,15 @@ AVOIDED_MS: Final = 5_000
 class OrderlyStop:
     """Announces this node's shutdown to its peers, and avoids peers that announce theirs."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        load: Load,
-        introductions: Introductions,
-        has_moves: Callable[[], bool],
-    ) -> None:
+    def __init__(self, node: NodeContext, introductions: Introductions, has_moves: Callable[[], bool]) -> None:
         """`has_moves()` returns whether a RENAME or SMOVE still holds a lock on this node."""
         self._has_moves = has_moves
         self._introductions = introductions
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._load = load
-        peers.dispatch.register({Stopping: self._on_stopping})
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._load = node.load
+        node.peers.dispatch.register({Stopping: self._on_stopping})
 
     def announce(self, done: Callable[[None], None]) -> None:
         """Tell the peers that this node is stopping, and call `done` when their connections may be closed."""

@@ -69,7 +69,7 @@ class Inspection:
         self._transfer = transfer
         self._out_of_touch = out_of_touch
         self._lacking = lacking
-        self._region_lag = RegionLag(node.ports, node.view, node.peers, node.cross_region, node.storage.hints)
+        self._region_lag = RegionLag(node)
         self._node = node
         self.last_backup_s = 0
         """When the last good backup began, in Unix seconds, or 0. The server sets it."""

@@ -9,12 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.members import Member
-from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.hints.store import HintStore
+from quorate.node.context import NodeContext
 from quorate.node.membership.regions import members_by_region
-from quorate.node.membership.view import NodeView
-from quorate.node.regions.replication import CrossRegionReplication
 
 Document = dict[str, Any]
 
@@ -22,14 +18,12 @@ Document = dict[str, Any]
 class RegionLag:
     """Measures the lag of each other region behind this node's writes."""
 
-    def __init__(
-        self, ports: Ports, view: NodeView, peers: Peers, cross_region: CrossRegionReplication, hints: HintStore
-    ) -> None:
-        self._clock = ports.clock
-        self._view = view
-        self._peers = peers
-        self._cross_region = cross_region
-        self._hints = hints
+    def __init__(self, node: NodeContext) -> None:
+        self._clock = node.ports.clock
+        self._view = node.view
+        self._peers = node.peers
+        self._cross_region = node.cross_region
+        self._hints = node.storage.hints
 
     def report(self) -> dict[str, Document]:
         """For each other region: the `delay_ms` of a write (null if unknown), the `hints` for it, and their age

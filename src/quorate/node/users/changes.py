@@ -12,15 +12,12 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.peers import Peers
 from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import known_everywhere
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
-from quorate.node.membership.view import NodeView
 from quorate.node.store import Admin
 from quorate.node.users.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
 
@@ -30,13 +27,11 @@ Reply = Callable[[Admin | Failure], None]
 class UserChanges:
     """Carries out an operator's commands to change users."""
 
-    def __init__(
-        self, ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
-    ) -> None:
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
+    def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
         self._decisions = decisions
 
     def set(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:

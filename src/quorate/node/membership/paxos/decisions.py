@@ -21,12 +21,9 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.failure import Failure
-from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
-from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.peers import Peers
 from quorate.net.waits import Wait
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata, Fate, fate_of, following, of_value
 from quorate.node.membership.paxos.ledger import Held
 from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Outcome, Outgoing, Proposer, retry_delay_ms
@@ -41,7 +38,6 @@ from quorate.node.membership.paxos.protocol import (
     RingValue,
 )
 from quorate.node.membership.plans.succession import check_succession
-from quorate.node.membership.view import NodeView
 
 log = logging.getLogger(__name__)
 
@@ -81,15 +77,13 @@ class _Request:
 class RingDecisions:
     """One node's proposer and voter for changes of the cluster metadata."""
 
-    def __init__(
-        self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView, peers: Peers, rings: CurrentRing
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._rings = rings
-        self._chain = rings.chain
+    def __init__(self, node: NodeContext) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
+        self._chain = node.rings.chain
         self._waiting: deque[_Request] = deque()
         self._current: _Request | None = None
         self._proposer: Proposer | None = None

@@ -19,15 +19,13 @@ from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_changes import BucketChanges
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata, of_value
 from quorate.node.membership.paxos.decisions import Change, RingDecisions
 from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.view import NodeView
 from quorate.node.store import Admin
 
 log = logging.getLogger(__name__)
@@ -42,12 +40,10 @@ USERS_SHOWN_MAX: Final = 16
 class RingForks:
     """Merges the changes of forked rings into this node's ring, one ring at a time."""
 
-    def __init__(
-        self, ports: Ports, view: NodeView, rings: CurrentRing, decisions: RingDecisions, buckets: BucketChanges
-    ) -> None:
-        self._ports = ports
-        self._view = view
-        self._rings = rings
+    def __init__(self, node: NodeContext, decisions: RingDecisions, buckets: BucketChanges) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._rings = node.rings
         self._decisions = decisions
         self._buckets = buckets
         self._waiting: list[RingValue] = []

@@ -18,12 +18,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.node_ports import Ports
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.membership.paxos.protocol import RecoveryAnswer, RecoveryQuestion, majority
 from quorate.node.membership.paxos.recovery import NONCE_BYTES, RecoveryRound
-from quorate.node.membership.view import NodeView
 
 log = logging.getLogger(__name__)
 
@@ -38,10 +36,10 @@ WARN_AFTER_MS: Final = 1_000.0
 class VoterRecovery:
     """Asks recovery questions while this node has lost its votes, and answers those of other nodes."""
 
-    def __init__(self, ports: Ports, view: NodeView, rings: CurrentRing) -> None:
-        self._ports = ports
-        self._view = view
-        self._rings = rings
+    def __init__(self, node: NodeContext) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._rings = node.rings
         self._round: RecoveryRound | None = None
         self._rounds: dict[int, RecoveryRound] = {}
         """The most recent rounds, by nonce."""

@@ -19,19 +19,14 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import NOTHING_FILLED
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.schemes import Scheme, sources_awaited
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.membership.current_ring import FILLED_KEY, CurrentRing
+from quorate.node.context import NodeContext
+from quorate.node.membership.current_ring import FILLED_KEY
 from quorate.node.membership.joint import JointPlacement
-from quorate.node.membership.view import NodeView
-from quorate.node.storage import NodeStorage
 from quorate.storage.documents import load_whole, sealed
 
 log = logging.getLogger(__name__)
@@ -49,26 +44,16 @@ Part = tuple[Scheme, int]
 class PlanBootstrap:
     """The partitions that this node must still fetch or compare for the current plan."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-        on_filled: Callable[[RingRank], None],
-    ) -> None:
+    def __init__(self, node: NodeContext, on_filled: Callable[[RingRank], None]) -> None:
         """`on_filled(rank)` is called once the bootstrap is complete and durable. `rank` identifies the ring that began
         the plan."""
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._rings = rings
-        self._storage = storage
-        self._bootstrap = bootstrap
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
         self._on_filled = on_filled
         self._rank: RingRank = NOTHING_FILLED
         """The rank of the ring that began the current plan."""

@@ -25,13 +25,11 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.node_ports import Ports
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.gossiper import GossipRounds
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.messages import StandingAsk, StandingReply
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
@@ -39,8 +37,6 @@ from quorate.node.membership.plans.advance import Waiting, may_advance, readers_
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.obstacles import blocked_by
 from quorate.node.membership.plans.succession import advanced, taken_back
-from quorate.node.membership.view import NodeView
-from quorate.node.transactions.emptied_note import EmptiedNote
 
 log = logging.getLogger(__name__)
 
@@ -68,24 +64,16 @@ class PlanDriver:
     """Checks on one node whether the current plan may advance, and proposes its next stage."""
 
     def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
-        decisions: RingDecisions,
-        gossip: GossipRounds,
-        plan_bootstrap: PlanBootstrap,
-        emptied: EmptiedNote,
+        self, node: NodeContext, decisions: RingDecisions, gossip: GossipRounds, plan_bootstrap: PlanBootstrap
     ) -> None:
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
         self._decisions = decisions
         self._gossip = gossip
         self._plan_bootstrap = plan_bootstrap
-        self._emptied = emptied
+        self._emptied = node.storage.emptied
         self._barring: tuple[int, ...] = ()
         """The members that vetoed the next stage when this node last asked."""
         self._may_since_ms: float | None = None
@@ -101,7 +89,7 @@ class PlanDriver:
         self._soon = False
         self._reported: dict[int, StandingReply] = {}
         """The members' latest reports on the current plan."""
-        peers.dispatch.register({StandingAsk: self._on_ask, StandingReply: self._on_standing})
+        node.peers.dispatch.register({StandingAsk: self._on_ask, StandingReply: self._on_standing})
 
     def start(self) -> None:
         self._tick()

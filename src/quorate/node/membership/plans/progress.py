@@ -9,14 +9,12 @@ import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.members import Member
-from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.gossiper import GossipRounds
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.buckets.bucket_changes import changing
+from quorate.node.context import NodeContext
 from quorate.node.membership.candidates import Candidates
-from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.driver import PlanDriver
 from quorate.node.membership.regions import tokens_by_member
@@ -32,15 +30,13 @@ class Progress:
 
     def __init__(
         self,
-        ports: Ports,
-        peers: Peers,
-        rings: CurrentRing,
+        node: NodeContext,
         candidates: Candidates,
         gossip: GossipRounds,
         plan_bootstrap: PlanBootstrap,
         plan_driver: PlanDriver,
     ) -> None:
-        self._ports, self._peers, self._rings, self._view = ports, peers, rings, rings.view
+        self._ports, self._peers, self._rings, self._view = node.ports, node.peers, node.rings, node.view
         self._candidates, self._gossip = candidates, gossip
         self._plan_bootstrap, self._plan_driver = plan_bootstrap, plan_driver
 

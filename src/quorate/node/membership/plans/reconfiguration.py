@@ -17,15 +17,13 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.members import Member
-from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum, scheme_of
 from quorate.dynamo.ring.transition import StagedRing, side_of
 from quorate.net.waits import run
+from quorate.node.context import NodeContext
 from quorate.node.membership.candidates import Candidates, as_member
-from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.losses import displacement_warnings, loss_warnings, losses
@@ -45,9 +43,8 @@ from quorate.node.membership.plans.risks import refused_for_good
 from quorate.node.membership.plans.stages import move_member
 from quorate.node.membership.plans.succession import forced, plan_with_copies, started, taken_back
 from quorate.node.membership.reachable_members import Present, find_reachable
-from quorate.node.membership.view import NodeView
 from quorate.node.membership.workers import called
-from quorate.node.store import Admin, MembershipChange, Remedy
+from quorate.node.store import NO_REMEDY, Admin, MembershipChange, Remedy
 from quorate.node.transactions.partial_transactions import Survey, refusal, remedied, remedy_warnings
 from quorate.node.transactions.trace_survey import TraceSurvey
 
@@ -63,19 +60,16 @@ class Reconfiguration:
 
     def __init__(
         self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
+        node: NodeContext,
         decisions: RingDecisions,
         candidates: Candidates,
         progress: Progress,
         survey: TraceSurvey,
     ) -> None:
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
         self._decisions = decisions
         self._candidates = candidates
         self._progress = progress
@@ -151,7 +145,7 @@ class Reconfiguration:
         """Abort the current plan, if it still reads the old side."""
         self._change(taken_back, reply)
 
-    def force(self, lost: list[str], reply: Reply, even_if_running: bool, remedy: Remedy) -> None:
+    def force(self, lost: list[str], reply: Reply, even_if_running: bool = False, remedy: Remedy = NO_REMEDY) -> None:
         """Remove the `lost` members without a majority. Refuses if any of them answers, unless `even_if_running`."""
         try:
             numbers = self._lost_members(lost)
@@ -182,7 +176,7 @@ class Reconfiguration:
         else:
             self._unless_running(numbers, "Use `quorate leave`, or stop it first", reply, go_on)
 
-    def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy) -> None:
+    def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy = NO_REMEDY) -> None:
         """Reply with the data that `force` would lose, and with anything that would block it."""
         try:
             numbers = self._lost_members(lost)

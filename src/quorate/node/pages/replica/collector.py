@@ -19,20 +19,17 @@ import msgspec
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import prefix_end
 from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
-from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.hints.hint import hint_key, unpack_hint
-from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.waits import Wait, admission, pause, run
+from quorate.node.context import NodeContext
 from quorate.node.pages.layout import paged_bytes, paged_rows, roots_in
 from quorate.node.pages.page_log import LOGS
 from quorate.node.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
 from quorate.node.pages.replica.store import Guard
 from quorate.node.pages.replica.transfer import PageTransfer
 from quorate.node.pages.replica.writer import PageWriter
-from quorate.node.storage import NodeStorage
 
 log: Final = logging.getLogger(__name__)
 
@@ -50,14 +47,12 @@ _LOG_WAIT_MS: Final = 250
 class PageCollector:
     """One node's garbage collector for pages. It is idle until the node has any."""
 
-    def __init__(
-        self, ports: Ports, read_only_mode: ReadOnlyMode, load: Load, storage: NodeStorage, transfer: PageTransfer
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._load = load
-        self._storage = storage
-        self._store = storage.pages
+    def __init__(self, node: NodeContext, transfer: PageTransfer) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._load = node.load
+        self._storage = node.storage
+        self._store = node.storage.pages
         self._transfer = transfer
         self._runs = False
         self._stopped = False

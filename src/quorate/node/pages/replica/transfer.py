@@ -24,21 +24,17 @@ from quorate.base.limits import (
     PAGES_REPLY_BYTES_MAX,
     PAGES_TIMEOUT_MS,
 )
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answer
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import pause, run
-from quorate.node.membership.view import NodeView
+from quorate.node.context import NodeContext
 from quorate.node.pages.members import TOO_MUCH
 from quorate.node.pages.messages import PagesAsk, PagesOffer, PagesReply
 from quorate.node.pages.missing import LongMerge, PagesMissing
 from quorate.node.pages.page_set import LEAF, PageSet, children_in, id_of, rows_in
 from quorate.node.pages.replica.selections import Selector
-from quorate.node.pages.replica.store import PageStore
 from quorate.node.pages.selections import LongSelection
 
 log: Final = logging.getLogger(__name__)
@@ -56,14 +52,12 @@ prepare."""
 class PageTransfer:
     """Serves this node's pages to peers, and fetches the pages that it lacks."""
 
-    def __init__(
-        self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView, peers: Peers, store: PageStore
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._store = store
+    def __init__(self, node: NodeContext) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._store = store = node.storage.pages
         self._waiting: dict[bytes, deque[_Fetch]] = {}
         """The queue of fetches for each storage key. The first one is running."""
         self.fetching: dict[bytes, dict[bytes, None]] = {}
@@ -73,9 +67,9 @@ class PageTransfer:
         store.defer = self._defer
         store.fetch = self.fetch
         store.supply = self.supply
-        store.select = Selector(ports, store, self._read).select
-        peers.dispatch.register({PagesOffer: self._on_offer})
-        peers.dispatch.register({PagesAsk: self._on_ask, PagesReply: peers.dispatch.on_reply})
+        store.select = Selector(node.ports, store, self._read).select
+        node.peers.dispatch.register({PagesOffer: self._on_offer})
+        node.peers.dispatch.register({PagesAsk: self._on_ask, PagesReply: node.peers.dispatch.on_reply})
 
     def on_disconnected(self, member: int) -> None:
         """Drop the waiting messages from `member`, as if they had been lost with the connection."""

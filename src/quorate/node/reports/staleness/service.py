@@ -57,7 +57,7 @@ class Staleness:
         self._view = node.view
         self._peers = node.peers
         self._storage = node.storage
-        self._region_lag = RegionLag(node.ports, node.view, node.peers, node.cross_region, node.storage.hints)
+        self._region_lag = RegionLag(node)
         self._kept: dict[_Kind, _Computed] = {}
         self._waiting: list[tuple[bytes, Reply]] = []
         self._running = False
