@@ -48,8 +48,6 @@ def _bucket_of(latency_ms: float) -> int:
 class LatencyHistogram:
     """Latencies in milliseconds, by bucket."""
 
-    __slots__ = ("counts", "sum_ms")
-
     def __init__(self) -> None:
         self.counts = [0] * BUCKETS
         self.sum_ms = 0.0
@@ -101,8 +99,6 @@ class Measures:
 
     Under load, only a sample of the requests is timed (`dynamo.quorum.request_outcomes`), but all are counted.
     """
-
-    __slots__ = ("get_latency", "gets", "put_latency", "puts", "recent")
 
     def __init__(self, now_ms: float) -> None:
         self.gets = dict.fromkeys(GET_RESULTS, 0)

@@ -12,8 +12,6 @@ from quorate.base.ports import Clock, Engine, Rng, Scheduler, Transport
 class Ports:
     """Created once for each node. Only `options` may be replaced later."""
 
-    __slots__ = ("clock", "counters", "engine", "number", "options", "rng", "scheduler", "transport")
-
     def __init__(
         self,
         number: int,

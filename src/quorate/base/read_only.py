@@ -27,8 +27,6 @@ class Cause(IntEnum):
 class ReadOnlyMode:
     """The causes that currently apply to one node."""
 
-    __slots__ = ("_reasons", "broken", "no_growth", "reason")
-
     def __init__(self) -> None:
         self._reasons: dict[Cause, str] = {}
         self.reason = ""

@@ -22,8 +22,6 @@ class FrameAge:
     """Estimates the age of frames on one connection. Each connection starts afresh, so a peer's restart cannot mislead
     it."""
 
-    __slots__ = ("_received_ms", "_smallest_ms")
-
     def __init__(self) -> None:
         self._smallest_ms = inf
         self._received_ms = 0.0

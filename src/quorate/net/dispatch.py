@@ -22,18 +22,6 @@ Check = Callable[[Any], None]
 class Dispatch:
     """One node's table of message handlers and checks."""
 
-    __slots__ = (
-        "_checks",
-        "_handlers",
-        "_pending",
-        "_screened",
-        "_standard_checks",
-        "newcomers",
-        "refuses_newcomer",
-        "replier",
-        "reply_age_ms",
-    )
-
     def __init__(self, pending: Mapping[int, Operation], checks: Checks) -> None:
         """`pending` is `RequestTable.pending`: the operations in flight, by request id."""
         self._pending = pending

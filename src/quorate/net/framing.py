@@ -50,8 +50,6 @@ class FrameReader:
     frames of the same chunk.
     """
 
-    __slots__ = ("_held", "limit_bytes")
-
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self._held = bytearray()

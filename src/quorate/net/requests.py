@@ -60,22 +60,6 @@ class RequestTable:
     after the reminders each time the timer fires, with the time by which it was late.
     """
 
-    __slots__ = (
-        "_clock",
-        "_due_ms",
-        "_next_id",
-        "_on_stall",
-        "_on_tick",
-        "_recent_ids",
-        "_rotation",
-        "_running",
-        "_scheduler",
-        "_started_ms",
-        "_tick",
-        "_wheel",
-        "pending",
-    )
-
     def __init__(
         self,
         clock: Clock,

@@ -37,25 +37,6 @@ def no_waiter(argument: object, durable: bool) -> None:
 class CommitQueue:
     """Collects the writes of one iteration of the event loop, and passes them to the engine as one batch."""
 
-    __slots__ = (
-        "_engine",
-        "_engine_get",
-        "_held_back",
-        "_hints",
-        "_meta",
-        "_on_failure",
-        "_queued",
-        "_scheduled",
-        "_scheduler",
-        "_synced_waiters",
-        "_syncs_asked",
-        "_unsynced",
-        "_waiters",
-        "derive",
-        "failed",
-        "number",
-    )
-
     def __init__(self, engine: Engine, scheduler: Scheduler, on_failure: Callable[[StorageError], None]) -> None:
         self._engine = engine
         self._engine_get = engine.get

@@ -34,8 +34,6 @@ _fields_of: Final[Callable[[CachedRecord], Any]] = astuple
 class RecordCache:
     """Maps storage keys to stored records, within `bytes_max` of memory."""
 
-    __slots__ = ("_bytes", "_bytes_max", "_old", "_young")
-
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0

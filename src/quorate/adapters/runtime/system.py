@@ -31,8 +31,6 @@ _monotonic: Final = monotonic
 class SystemClock:
     """Implements the `Clock` port with the operating system's clocks."""
 
-    __slots__ = ()
-
     def wall_ms(self) -> int:
         return _time_ns() // 1_000_000
 
@@ -42,8 +40,6 @@ class SystemClock:
 
 class SystemRng:
     """Implements the `Rng` port. Numbers come from a fast generator, and tokens from the operating system."""
-
-    __slots__ = ("_generator", "random")
 
     def __init__(self) -> None:
         self._generator = random.Random(secrets.randbits(256))

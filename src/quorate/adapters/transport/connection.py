@@ -103,42 +103,6 @@ class PeerConnection:
     `dialled` is the member that this side dialled, if it did. Otherwise `channel` identifies the TLS connection.
     """
 
-    __slots__ = (
-        "_age",
-        "_channel",
-        "_checking",
-        "_codec",
-        "_compressor",
-        "_delivering",
-        "_frames_out_at_tick",
-        "_handshake",
-        "_held",
-        "_held_bytes",
-        "_monotonic_ms",
-        "_on_candidacy",
-        "_on_frame",
-        "_on_message",
-        "_owner",
-        "_paused",
-        "_queue",
-        "_queued_bytes",
-        "_reader",
-        "_room_bytes",
-        "_scheduler",
-        "_silent_ticks",
-        "_timeout",
-        "_transport",
-        "_welcome",
-        "candidate",
-        "counters",
-        "dialled",
-        "ended",
-        "member",
-        "opened_ms",
-        "received_ms",
-        "remote",
-    )
-
     def __init__(
         self,
         owner: ConnectionOwner,

@@ -10,8 +10,6 @@ from __future__ import annotations
 class TokenBudget:
     """Each regular request earns `fraction` of a token, up to `tokens_max`; an extra request takes a whole one."""
 
-    __slots__ = ("_fraction", "_tokens_max", "tokens")
-
     def __init__(self, fraction: float, tokens_max: float) -> None:
         assert 0 < fraction <= 1 <= tokens_max
         self._fraction = fraction

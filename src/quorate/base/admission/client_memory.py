@@ -31,16 +31,6 @@ class Holder(Protocol):
 class ClientMemory:
     """The clients' memory on one node. `bytes_max` limits all connections together, and `connection_bytes_max` each."""
 
-    __slots__ = (
-        "_clock",
-        "_connection_bytes_max",
-        "_holders",
-        "bytes_max",
-        "held_bytes",
-        "reading_bytes",
-        "share_bytes",
-    )
-
     def __init__(
         self,
         clock: Clock,

@@ -19,8 +19,6 @@ GROWTH: Final = 1.1
 class ConcurrencyLimit:
     """The number of requests that may be in flight at this node."""
 
-    __slots__ = ("_above", "_ends_ms", "_peak", "_total", "limit", "limit_max")
-
     def __init__(self, limit_max: int, now_ms: float) -> None:
         self.limit_max = limit_max
         self.limit = limit_max

@@ -18,8 +18,6 @@ FLOOR_MS: Final = 0.1
 class LatencyQuantile:
     """A running estimate of the 95th percentile, in milliseconds."""
 
-    __slots__ = ("estimate_ms",)
-
     def __init__(self, estimate_ms: float) -> None:
         self.estimate_ms = estimate_ms
 

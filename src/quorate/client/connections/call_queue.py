@@ -37,8 +37,6 @@ class Waiting:
 class CallQueue:
     """A FIFO queue of calls, except that retries go first, because their time limit is already running."""
 
-    __slots__ = ("_look_at_ms", "calls", "moved_ms")
-
     def __init__(self) -> None:
         self.calls: deque[Waiting] = deque()
         self.moved_ms = 0.0

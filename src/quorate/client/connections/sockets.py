@@ -114,8 +114,6 @@ class Connection:
 class SocketNode(Node):
     """A node and the connections to it. Safe for threads."""
 
-    __slots__ = ("_closed", "_idle", "_sockets", "_unfinished", "_way_ms", "heard_ms")
-
     def __init__(self, address: str) -> None:
         super().__init__(address)
         self._idle: SimpleQueue[Connection | None] = SimpleQueue()

@@ -185,8 +185,6 @@ os.register_at_fork(after_in_child=_forked)
 class StreamNode(Node):
     """A node and the connections to it."""
 
-    __slots__ = ("connections", "grow_at_ms", "heard_ms", "opening", "retired")
-
     def __init__(self, address: str) -> None:
         super().__init__(address)
         self.connections: list[Connection] = []

@@ -56,25 +56,6 @@ _WEIGHT: Final = 1 / 16
 class Node:
     """The client's measurements of one node. Each client has a subclass that also holds the connections."""
 
-    __slots__ = (
-        "abroad",
-        "address",
-        "denial",
-        "denied_at_ms",
-        "deviation_ms",
-        "distance_ms",
-        "failures",
-        "host",
-        "in_flight",
-        "latency_ms",
-        "measured",
-        "port",
-        "probe_at_ms",
-        "samples",
-        "silent_ms",
-        "suspected",
-    )
-
     def __init__(self, address: str) -> None:
         self.address = address
         self.host, self.port = split_address(address)
@@ -166,18 +147,6 @@ NodeT = TypeVar("NodeT", bound=Node)
 
 class _View(Generic[NodeT]):
     """The routing tables for one ring. The view is replaced as a whole, so threads never see a mix of two rings."""
-
-    __slots__ = (
-        "_default",
-        "_lists",
-        "_of_bucket",
-        "_slots_per_partition",
-        "_tables",
-        "by_number",
-        "region",
-        "ring",
-        "schemes",
-    )
 
     def __init__(self, ring: Ring, by_number: Mapping[int, NodeT], schemes: Schemes, region: str) -> None:
         self.ring = ring

@@ -71,19 +71,6 @@ class PeerView(NamedTuple):
 
 
 class _Peer:
-    __slots__ = (
-        "connected",
-        "distance_ms",
-        "failures",
-        "latency_ms",
-        "least_ms",
-        "probe_interval_ms",
-        "probed_at_ms",
-        "reason",
-        "successes",
-        "suspected",
-    )
-
     def __init__(self, now_ms: float) -> None:
         self.connected = False
         self.suspected = False

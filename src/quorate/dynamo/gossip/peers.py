@@ -27,8 +27,6 @@ OPERATIONS_CHECKED_MAX: Final = 512
 class Peers:
     """One node's connections, requests in flight and failure detector. `node.peers.peers.NodePeers` extends it."""
 
-    __slots__ = ("_ports", "_read_only_mode", "_view", "detector", "disconnected", "dispatch", "own_number", "requests")
-
     def __init__(self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView) -> None:
         self._ports = ports
         self._read_only_mode = read_only_mode

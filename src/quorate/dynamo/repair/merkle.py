@@ -62,8 +62,6 @@ class HashTree:
 class Forest:
     """The trees of all partitions for one scheme, in one list of roots and one of leaves."""
 
-    __slots__ = ("_leaves", "_mask", "_nothing", "_shift", "leaf_count", "roots")
-
     def __init__(self, partitions: int, leaf_count: int) -> None:
         assert leaf_count & (leaf_count - 1) == 0, "a power of two"
         self.leaf_count = leaf_count

@@ -117,8 +117,6 @@ def first_epoch(wall_ms: int, random_bits: int) -> int:
 class EpochCounter:
     """Counts a node's epochs. The caller stores each reserved ceiling durably before it mints below it."""
 
-    __slots__ = ("_ceiling", "_member", "_next")
-
     def __init__(self, member: int, next_epoch: int) -> None:
         """`next_epoch` is the last durable ceiling, or `first_epoch` for a new store."""
         self._member = member

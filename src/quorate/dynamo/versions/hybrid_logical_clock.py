@@ -24,8 +24,6 @@ TIME_MAX: Final = (1 << 63) - 1
 class HybridLogicalClock:
     """One node's source of times for its writes."""
 
-    __slots__ = ("_last", "skew_max_ms")
-
     def __init__(self, skew_max_ms: int) -> None:
         self.skew_max_ms = skew_max_ms
         """How far ahead of the local wall clock another node's time may be and still be adopted."""

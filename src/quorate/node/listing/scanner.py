@@ -25,8 +25,6 @@ from quorate.storage.envelope import unpack
 class _ScanBudget:
     """The keys, records and bytes that one answer may still use."""
 
-    __slots__ = ("keys", "records", "size_bytes")
-
     def __init__(self, keys: int) -> None:
         self.keys = keys
         self.records = LISTED_RECORDS_MAX

@@ -42,18 +42,6 @@ _UNLISTED: Final = 2
 class RecentOperations:
     """One node's memory of recent operation ids, and of the keys for which it may have missed some."""
 
-    __slots__ = (
-        "_began_ms",
-        "_clock",
-        "_complete_since_ms",
-        "_gaps",
-        "_grace_ms",
-        "_ids",
-        "_older_gaps",
-        "_older_ids",
-        "_skew_ms",
-    )
-
     def __init__(self, clock: Clock, store_is_empty: bool, skew_ms: int, grace_ms: int) -> None:
         self._clock = clock
         self._skew_ms = skew_ms

@@ -21,18 +21,6 @@ NOTICED_WITHIN_MS: Final = 3_000
 
 
 class Rules:
-    __slots__ = (
-        "apart_since_ms",
-        "contact_changed_ms",
-        "has_other_regions",
-        "last_write_wins",
-        "linear",
-        "losses",
-        "lost_contact_ms",
-        "misses_member",
-        "ttl_ms",
-    )
-
     def __init__(self, ttl_ms: int = 0, linear: bool = False, apart_since_ms: int = 0) -> None:
         self.ttl_ms = ttl_ms
         self.linear = linear

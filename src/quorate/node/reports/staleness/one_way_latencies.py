@@ -74,8 +74,6 @@ def draw_from(counts: Sequence[int], shift_ms: float = 0.0) -> Draw:
 class RoundTrips:
     """Histograms of the round trips to one peer, for reads or for writes, in one window."""
 
-    __slots__ = ("ages", "count", "least_ms", "rests")
-
     def __init__(self) -> None:
         self.count = 0
         self.least_ms = inf
@@ -129,8 +127,6 @@ class Measured(NamedTuple):
 
 class OneWayLatencies:
     """The round trips of one node's own requests."""
-
-    __slots__ = ("_before", "_before_ms", "_now", "_now_ms")
 
     def __init__(self, now_ms: float) -> None:
         self._now: tuple[dict[int, RoundTrips], dict[int, RoundTrips]] = ({}, {})
