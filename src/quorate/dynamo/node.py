@@ -54,7 +54,9 @@ class DynamoNode:
         self._anti_entropy = AntiEntropy(parts, self._handoff.delivers_to)
         self._health = Health(ports, peers, load, self._handoff.wake)
         own = next(member for member in view.ring.members if member.number == ports.number)
-        self.gossip = GossipRounds(ports, rings, own, __version__, lambda: False, lambda member, wall_ms: None)
+        self.gossip = GossipRounds(
+            ports, rings, own, __version__, lacks_writes=lambda: False, on_time=lambda member, wall_ms: None
+        )
         forwarded = ForwardTarget(parts, self._serve_forwarded).on_forward
         peers.dispatch.register(Replica(parts).handlers())
         peers.dispatch.register(self.gossip.handlers())

@@ -49,6 +49,7 @@ class Coordinator:
     # --- Gets ---
 
     def get(self, get: Get) -> None:
+        """Read a key from r replicas, here if this node is one of them, and otherwise through one."""
         refusal = self.refusal("r", get.r, get.bucket.n)
         if refusal is not None:
             get.reply(self.load.get_failed(refusal))
@@ -73,7 +74,8 @@ class Coordinator:
             get.reply(self._cannot_serve(get))
             return
         replicas = self.peers.nearest_first(get.placement.other_read_replicas, self.peers.requests.next_rotation())
-        ForwardOperation(self.parts, get, replicas, True).start(self._get_as_fallback, self.restart_get)
+        forward = ForwardOperation(self.parts, get, replicas, asks_suspects=True)
+        forward.start(self._get_as_fallback, self.restart_get)
 
     def _get_as_fallback(self, get: Get) -> None:
         """No replica can be reached, so read the hints that the fallbacks hold."""
@@ -83,12 +85,13 @@ class Coordinator:
             get.reply(self.load.get_failed(self.peers.failure("unavailable", why, list(placement.read_replicas))))
             return
         # A node that never takes this key's writes, such as one in another region, must not count towards r.
-        r = get.r + (not placement.may_act_as_fallback)
+        r = get.r if placement.may_act_as_fallback else get.r + 1
         self.new_get(get.bucket, placement, get.key, r, get.timeout_ms).start(get.reply)
 
     # --- Puts: which node coordinates ---
 
     def put(self, put: Put) -> None:
+        """Write a new version to w nodes, here if this node is a replica, and otherwise through one."""
         refusal = self.refusal("w", put.w, put.bucket.n_max)
         size_bytes, limit = len(put.request.value), self.ports.options.value_bytes_max
         if refusal is None and size_bytes > limit:
@@ -201,8 +204,9 @@ class Coordinator:
         made = self.parts.storage.versions.coordinate(
             put.key, found, put.request, bucket.ttl_ms, bucket.last_write_wins
         )
-        if len(made[1]) > RECORD_BYTES_MAX:
-            refuse_growth(found[0], made[1])
+        old_record, new_body = found[0], made[1]
+        if len(new_body) > RECORD_BYTES_MAX:
+            refuse_growth(old_record, new_body)
         return made
 
     def _on_error(self, put: Put, error: CallerError | Overloaded | StorageError) -> None:
