@@ -1,1 +1,1 @@
-"""Commands and replies: from Python arguments to RESP, and back. No IO."""
+"""Commands and replies: from Python arguments to RESP, and back. No IO. Read `commands` first."""
