@@ -146,3 +146,18 @@ class RawPeer:
     async def until_closed(self) -> None:
         while await self.bodies():
             pass
+
+
+def peer_states(transport: TcpTransport) -> dict[int, dict[str, Any]]:
+    """Return the connection state and the `PeerCounters` of each member, by number."""
+    states = {}
+    for number, member in transport._roster.members.items():
+        connection = transport._ready.get(number)
+        counters = transport._counters[number]
+        states[number] = {
+            "connected": connection is not None,
+            "address": member.peer_address,
+            "output_bytes": connection.output_bytes() if connection is not None else 0,
+            **{name: getattr(counters, name) for name in dir(counters) if not name.startswith("_")},
+        }
+    return states

@@ -15,7 +15,7 @@ from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.net.handshake import Handshake, Role
 from tests.peer_cluster import credentials, make_identity, make_member, member_id
-from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, started
+from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, peer_states, started
 
 pytestmark = pytest.mark.integration
 
@@ -35,7 +35,7 @@ def test_the_newest_connection_replaces_the_older(run: Callable[[Any], None]) ->
             assert peer.handler.connections_of(2) == ["connected", "disconnected", "connected"]
             assert peer.transport.send(2, WriteReply(1, 0))
             assert len(await new.bodies()) == 1
-            assert peer.transport.peer_states()[2]["connects"] == 2
+            assert peer_states(peer.transport)[2]["connects"] == 2
             for raw in (old, new):
                 raw.writer.close()
 
@@ -56,7 +56,7 @@ def test_a_member_removed_while_it_is_replaced_does_not_get_in(run: Callable[[An
             await new.shake_hands()
             await new.until_closed()
             assert peer.handler.connections_of(2) == ["connected", "disconnected"]
-            assert not peer.transport.connected(2) and peer.transport.peer_states() == {}
+            assert not peer.transport.connected(2) and peer_states(peer.transport) == {}
             for raw in (old, new):
                 raw.writer.close()
 
@@ -98,7 +98,7 @@ def test_a_member_removed_during_its_handshake_does_not_get_in(run: Callable[[An
             raw.write(proof or b"")
             await raw.until_closed()
             assert "no member any more" in await log.until("no handshake with")
-            assert peer.handler.events == [] and peer.transport.peer_states() == {}
+            assert peer.handler.events == [] and peer_states(peer.transport) == {}
             raw.writer.close()
 
     run(main())
@@ -168,6 +168,6 @@ def test_a_member_moves_to_another_address(run: Callable[[Any], None]) -> None:
             async with started(low):
                 high.transport.set_members(moved)
                 await high.until_connected(1)
-                assert high.transport.peer_states()[1]["address"] == elsewhere.peer_address
+                assert peer_states(high.transport)[1]["address"] == elsewhere.peer_address
 
     run(main())

@@ -15,7 +15,7 @@ import pytest
 from quorate.base.limits import MIB, PEER_OUTPUT_BYTES_MAX, PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.net.codec import PING
-from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, started
+from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, peer_states, started
 
 pytestmark = pytest.mark.integration
 
@@ -34,7 +34,7 @@ def test_a_peer_that_does_not_read_is_sent_a_bounded_amount(run: Callable[[Any],
                 if turn % 3 == 0:
                     raw.write(PING)  # Encrypting all this may take longer than a peer may be silent.
                     await asyncio.sleep(0)
-            state = peer.transport.peer_states()[2]
+            state = peer_states(peer.transport)[2]
             assert 0 < state["output_bytes"] <= PEER_OUTPUT_BYTES_MAX
             assert state["sends_refused"] == 40 - accepted > 0
             assert not peer.transport.send(2, message)

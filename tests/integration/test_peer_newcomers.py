@@ -40,7 +40,7 @@ from tests.peer_cluster import (
     make_member,
     member_id,
 )
-from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members, started
+from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members, peer_states, started
 
 pytestmark = pytest.mark.integration
 
@@ -186,13 +186,13 @@ def test_a_newcomer_is_a_peer_and_stays_one_when_its_ring_comes(run: Callable[[A
         async with started(low, new):
             await new.until_connected(1)
             await low.until_connected(3)
-            assert 3 not in low.transport.peer_states()
+            assert 3 not in peer_states(low.transport)
             assert low.transport.send(3, WriteReply(1, 0)) and new.transport.send(1, WriteReply(2, 0))
             await new.until(lambda: new.handler.messages == [(1, WriteReply(1, 0))])
             await low.until(lambda: low.handler.messages == [(3, WriteReply(2, 0))])
             low.transport.set_members(three[:2])
             low.transport.set_members(three)
-            assert low.transport.peer_states()[3]["connected"]
+            assert peer_states(low.transport)[3]["connected"]
             assert low.handler.connections_of(3) == ["connected"]
 
     run(main())
@@ -225,7 +225,7 @@ def test_who_lingers_keeps_its_connection_for_as_long_as_it_does(run: Callable[[
             await high.until_connected(1)
             for _ in range(2):
                 low.transport.set_members([both[0]], GONE, [2])
-            assert low.transport.connected(2) and low.transport.peer_states() == {}
+            assert low.transport.connected(2) and peer_states(low.transport) == {}
             assert high.transport.send(1, WriteReply(1, 0)) and low.transport.send(2, WriteReply(2, 0))
             await low.until(lambda: low.handler.messages != [])
             await high.until(lambda: high.handler.messages != [])

@@ -20,7 +20,7 @@ from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.net.messages import PeerMessage
 from tests.faulty_transport import FaultyTransport
 from tests.peer_cluster import ManualTime, make_member
-from tests.transport_peers import Peer, members, started
+from tests.transport_peers import Peer, members, peer_states, started
 
 pytestmark = pytest.mark.integration
 
@@ -74,18 +74,18 @@ def test_what_a_turn_sends_is_one_frame(run: Callable[[Any], None]) -> None:
         low, high = Peer(1, both), Peer(2, both)
         async with started(low, high):
             await high.until_connected(1)
-            before = high.transport.peer_states()[1]
+            before = peer_states(high.transport)[1]
             for number in range(100):
                 assert high.transport.send(1, WriteReply(number, 0))
-            assert high.transport.peer_states()[1]["frames_out"] == before["frames_out"]
+            assert peer_states(high.transport)[1]["frames_out"] == before["frames_out"]
             await asyncio.sleep(0)
-            after = high.transport.peer_states()[1]
+            after = peer_states(high.transport)[1]
             assert after["frames_out"] == before["frames_out"] + 1
             assert after["messages_out"] == before["messages_out"] + 100
             await low.until(lambda: len(low.handler.messages) == 100)
-            state = low.transport.peer_states()[2]
+            state = peer_states(low.transport)[2]
             assert state["messages_in"] == 100 and state["connected"] and state["connects"] == 1
-            assert state["bytes_in"] == high.transport.peer_states()[1]["bytes_out"]
+            assert state["bytes_in"] == peer_states(high.transport)[1]["bytes_out"]
             assert set(low.handler.ages_ms) == {low.handler.ages_ms[0]}, "one frame has one age"
 
     run(main())
@@ -100,11 +100,11 @@ def test_a_turn_of_more_than_a_frame_is_split(run: Callable[[Any], None]) -> Non
             body = bytes(9 * MIB)
             sent = [Write(number, 1000, 1, b"key", body, 0) for number in range(FRAME_BYTES_MAX // len(body) + 2)]
             assert len(sent) * len(body) > FRAME_BYTES_MAX
-            before = high.transport.peer_states()[1]["frames_out"]
+            before = peer_states(high.transport)[1]["frames_out"]
             assert all(high.transport.send(1, message) for message in sent)
             await low.until(lambda: len(low.handler.messages) == len(sent))
             assert [message.id for _, message in low.handler.messages] == [message.id for message in sent]  # type: ignore[union-attr]
-            assert high.transport.peer_states()[1]["frames_out"] > before + 1
+            assert peer_states(high.transport)[1]["frames_out"] > before + 1
             assert high.transport.connected(1)
 
     run(main())

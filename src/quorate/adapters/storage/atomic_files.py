@@ -9,11 +9,11 @@ from pathlib import Path
 from quorate._platform import sync_file
 
 
-def replace_file(path: Path, body: bytes, mode: int = 0o600) -> None:
+def replace_file(path: Path, body: bytes) -> None:
     """Replace the file at `path` atomically and durably. If that fails, raise `OSError` and keep the old file."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
             view = memoryview(body)
             while view:

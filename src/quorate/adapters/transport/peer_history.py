@@ -1,26 +1,13 @@
 """State about each peer that outlives its connections: traffic counters, and the refusals already logged.
 
-A refused peer dials again about once a second. The reason is logged once, and afterwards appears only in the status.
+A refused peer dials again about once a second. The reason is logged only once.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Any, Final
 
 from quorate.base.limits import PEER_REFUSALS_REMEMBERED_MAX
-
-_COUNTERS: Final = (
-    "bytes_in",
-    "bytes_out",
-    "connects",
-    "frames_in",
-    "frames_out",
-    "last_refusal",
-    "messages_in",
-    "messages_out",
-    "sends_refused",
-)
 
 
 class PeerCounters:
@@ -38,10 +25,6 @@ class PeerCounters:
         """The number of messages that were dropped because the output buffer was full."""
         self.last_refusal = ""
         """The reason why the latest handshake failed. Empty once one has succeeded."""
-
-    def document(self) -> dict[str, Any]:
-        """Return all counters by name."""
-        return {name: getattr(self, name) for name in _COUNTERS}
 
 
 class OnceLog:

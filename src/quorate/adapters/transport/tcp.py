@@ -22,7 +22,7 @@ import logging
 from collections.abc import Sequence
 from functools import partial
 from math import inf
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from msgspec.structs import replace
 
@@ -216,19 +216,6 @@ class TcpTransport:
                 dialer.set_eager(self._is_eager(member))
             elif self._running:
                 self._start_dialing(member)
-
-    def peer_states(self) -> dict[int, dict[str, Any]]:
-        """Return the connection state and the `PeerCounters` of each member, by number."""
-        states = {}
-        for number, member in self._roster.members.items():
-            connection = self._ready.get(number)
-            states[number] = {
-                "connected": connection is not None,
-                "address": member.peer_address,
-                "output_bytes": connection.output_bytes() if connection is not None else 0,
-                **self._counters[number].document(),
-            }
-        return states
 
     # Connections report here (`ConnectionOwner`).
 

@@ -118,10 +118,10 @@ class FailureDetector:
         self.slow.pop(peer, None)
         self._silence.forget(peer)
 
-    def on_disconnected(self, peer: int, now_ms: float, reason: str = "connection lost") -> None:
+    def on_disconnected(self, peer: int, now_ms: float) -> None:
         state = self._of(peer, now_ms)
         state.connected = False
-        state.reason = reason
+        state.reason = "connection lost"
         state.suspected = False
         self.suspects.pop(peer, None)
         self.slow.pop(peer, None)

@@ -258,17 +258,14 @@ class BucketTable(msgspec.Struct, frozen=True):
         )
 
 
-def needs_serialised(
-    bucket: bytes,
-    what: str = "conditions need",
-    why: str = "two clients could both meet the same condition",
-) -> str:
-    """Return the error message for a feature that needs a `conflicts=none` bucket, including the remedy."""
+def needs_serialised(bucket: bytes) -> str:
+    """Return the error message for a conditional write to an always-writable bucket, including the remedy."""
     name = bucket.decode(errors="backslashreplace")
     return (
-        f"{what} a conflicts=none bucket, and '{name}' is always writable: {why}. Such a bucket fails requests "
-        "unless a majority of the replicas is reachable. For all buckets of a new cluster, give --conflicts none to "
-        f"quorate up or quorate start. For this bucket: quorate bucket set {operands(bucket)} conflicts=none"
+        f"conditions need a conflicts=none bucket, and '{name}' is always writable: two clients could both meet the "
+        "same condition. Such a bucket fails requests unless a majority of the replicas is reachable. For all buckets "
+        "of a new cluster, give --conflicts none to quorate up or quorate start. For this bucket: "
+        f"quorate bucket set {operands(bucket)} conflicts=none"
     )
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import Record, decode_record
-from quorate.net.messages import PeerMessage
 
 
 class Values:
@@ -56,10 +55,6 @@ class Values:
     def fetch_pages(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
         """Wait until a record from `member` can be merged. False: its pages could not be fetched."""
         return Wait(lambda resume: resume(True))
-
-    def awaits_pages(self, member: int, message: PeerMessage, age_ms: float, key: bytes, body: bytes) -> bool:
-        """True if the record in `message` cannot be merged yet. The message is then delivered again when it can."""
-        return False
 
     # The store announces each record that arrives from a peer, before it writes anything.
 

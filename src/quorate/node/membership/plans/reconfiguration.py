@@ -7,7 +7,6 @@ has the id that was shown. After that, `driver` moves it through its stages on a
 from __future__ import annotations
 
 import logging
-from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -351,7 +350,6 @@ class Reconfiguration:
         copies = sum(plan.copied.values())
         defaults = view.bucket(DEFAULTS)
         stored = sum(placement.stores for placement in defaults.placements)
-        flows = Counter((move.source, move.target) for move in plan.moves)
         n_after = buckets.properties(DEFAULTS).n
         scheme = scheme_of(defaults.n, n_after)
         at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
@@ -370,7 +368,7 @@ class Reconfiguration:
             "bytes": copies * self._ports.engine.data_bytes() // max(1, stored),
             "flows": [
                 {"from": names[source], "to": names[target], "partitions": count}
-                for (source, target), count in sorted(flows.items())
+                for (source, target), count in plan.flows().items()
             ],
             "members": [
                 {
