@@ -148,7 +148,7 @@ _STORAGE: Final = (
      "With less, or without its [reserve](../operate/failures.md#a-full-or-missing-disk), a node stores no writes."),
     ("Hints per node", _size(limits.HINTS_BYTES_MAX),
      "Other regions may use half. Anti-entropy repairs what does not fit."),
-    ("Wait for an unreachable replica", _time(limits.HINT_HOME_AWAITED_MS), "Its hints then go to the other replicas."),
+    ("Wait for an unreachable replica", _time(limits.HINT_REDIRECT_MS), "Its hints then go to the other replicas."),
     ("Record that can be repaired", _size(limits.EXCHANGE_RECORD_BYTES_MAX),
      "Only siblings from many isolated nodes can exceed it. The node logs such a record."),
     ("Snapshots for exports", f"{snapshots.SNAPSHOTS_MAX}, and {snapshots.SNAPSHOTS_PER_BUCKET_MAX} of one bucket",

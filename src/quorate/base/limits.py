@@ -58,13 +58,13 @@ PAGE_FETCHES_MAX: Final = 256
 """Keys whose pages a node fetches at the same time."""
 PAGE_FETCHES_WAITING_MAX: Final = 64
 """Messages about one key that wait for pages. Above this, the oldest is dropped."""
-CONTESTS_MAX: Final = 16
+CONFLICT_SCANS_MAX: Final = 16
 """How many large collections a replica scans at the same time to report a put's conflicts."""
 PAGED_KEYS_NOTED_MAX: Final = 16_384
 """Keys for which a node counts the bytes of pages that it writes."""
 CHANGES_MAX: Final = ELEMENTS_MAX + 2
 """The elements that one write changes. It is enough to copy the largest collection and its TTL over another value."""
-CHANGES_PER_TURN_MAX: Final = 256
+CHANGES_PER_STEP_MAX: Final = 256
 """A write with more changes is computed in steps, between which other requests run."""
 CHANGES_PER_MS_MIN: Final = 2
 """The time limit of a write in steps allows for this rate."""
@@ -98,13 +98,13 @@ RETRIES_IN_CONTACT_MAX: Final = 2_048
 """How many of the latest retries a key remembers while all nodes seem reachable."""
 ENDED_CEILING: Final = 1 << 20
 """The longest list of replaced operations that the format allows. The lists of concurrent writes add up."""
-ENDINGS_WAIT_MS: Final = 250
+DEDUPLICATION_WAIT_MS: Final = 250
 """How long a read waits for the members' deduplication entries, plus the round trip to a distant member."""
-ENDINGS_ASKED_MAX: Final = 1_024
+DEDUPLICATION_ASKED_MAX: Final = 1_024
 """The operation ids in one request for deduplication entries."""
-ENDINGS_ANSWERS_MAX: Final = 16_384
+DEDUPLICATION_ANSWERS_MAX: Final = 16_384
 """For how many keys a node remembers which members have answered such a request."""
-ENDINGS_CHUNK_ROWS: Final = 512
+DEDUPLICATION_STEP_ROWS: Final = 512
 """The deduplication entries that the background cleanup reads in one step."""
 ARRIVALS_MAX: Final = 4_096
 """For how many newly merged values a replica remembers its earlier clock, at least (`node.crdt.arrivals`)."""
@@ -134,7 +134,7 @@ ISOLATED_MS_MAX: Final = 5_000
 outcome."""
 ISOLATED_TOGETHER_MAX: Final = 128
 """How many transactions and scripts that wait for the same keys run as one."""
-ISOLATED_TURN_MS: Final = 5
+ISOLATED_STEP_MS: Final = 5
 """How long transactions that run as one may block the event loop. The rest of them wait for its next iteration."""
 CONTENDED_MS: Final = 1_000
 """After a transaction has lost a race for a key, the node's transactions lock that key first for this long."""
@@ -146,7 +146,7 @@ ATOMIC_COMMAND_KEYS_MAX: Final = 1_000
 """An MGET, EXISTS, MSET or DEL with more keys gives way to other writers (`data.transactions.many_keys`)."""
 TRANSACTION_REPLIES_BYTES_MAX: Final = COMMAND_BYTES_MAX
 """The replies of one transaction, which are held until it commits."""
-TURN_LEASE_MS: Final = 100
+TRANSACTION_LOCK_MS: Final = 100
 """How long a contended transaction may lock a key. The time grows with the transaction's keys and its age."""
 INTENT_PATIENCE_MS: Final = 400
 """How long a write waits for an open transaction before it aborts it. The time grows in the same way."""
@@ -154,7 +154,7 @@ INTENT_WAIT_MS_MAX: Final = 1_500
 """The upper bound of the two times above."""
 COMMIT_MS_MAX: Final = 30_000
 """A transaction whose intents took longer than this does not commit. Tombstones stay much longer."""
-COMMIT_MARK_KEPT_MS: Final = 20_000
+COMMIT_RECORD_KEPT_MS: Final = 20_000
 """How long other nodes leave a commit record to its coordinator, which may need it to learn the outcome."""
 COMMIT_RECORDS_MAX: Final = 1_024
 """The commit records in one key."""
@@ -193,7 +193,7 @@ BLOCKED_INPUT_BYTES_MAX: Final = 16 * MIB
 """Commands that a client may send behind a blocking pop while it waits; above this it is disconnected."""
 WATCH_RENEWAL_MS: Final = 1_000
 """How often a node reads a key that its blocked clients wait for, in case a wake-up message was lost."""
-WATCH_TURN_MS: Final = 100
+WATCH_WAKE_MS: Final = 100
 """How long a replica waits for a node that it has woken, before it wakes the next one."""
 WATCHES_MAX: Final = 100_000
 """Watches of blocked clients that one replica keeps. Further clients notice a write within `WATCH_RENEWAL_MS`."""
@@ -362,7 +362,7 @@ REPLY_BYTES_MAX: Final = SIBLINGS_MAX * VALUE_BYTES_MAX_DEFAULT + MIB
 
 # Hints.
 HINTS_BYTES_MAX: Final = 1024 * MIB
-HINT_HOME_AWAITED_MS: Final = 3 * 3_600_000
+HINT_REDIRECT_MS: Final = 3 * 3_600_000
 """If a replica is unreachable for longer, its hints are delivered to the other replicas."""
 HINTS_BYTES_IN_FLIGHT_MAX: Final = 16 * MIB
 """The size of the hints on their way to one replica. A larger hint is sent alone."""

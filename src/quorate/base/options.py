@@ -29,7 +29,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     retry_ms: float = 100.0
     """A replica that has not answered after this time counts as slow, and another node is asked."""
     hints_bytes_max: int = limits.HINTS_BYTES_MAX
-    hint_home_awaited_ms: int = limits.HINT_HOME_AWAITED_MS
+    hint_home_awaited_ms: int = limits.HINT_REDIRECT_MS
     """How long a replica may be unreachable before its hints go to the other replicas."""
     bucket_entries_kept: int = 1_000
     """The ring remembers at least this many recently deleted buckets, so that `restore --merge` can leave them out."""

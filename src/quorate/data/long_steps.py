@@ -10,13 +10,13 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from quorate.base import steps
-from quorate.base.limits import ISOLATED_TURN_MS
+from quorate.base.limits import ISOLATED_STEP_MS
 from quorate.base.ports import Clock, Scheduler
 
 T = TypeVar("T")
 
 _SHORT_MS: Final = 1
-_SPENT_MS_MAX: Final = 4 * ISOLATED_TURN_MS
+_SPENT_MS_MAX: Final = 4 * ISOLATED_STEP_MS
 
 
 class LongSteps:
@@ -46,7 +46,7 @@ class LongSteps:
 
     async def run(self, work: steps.Divided[T]) -> T:
         """Run `work` to its end, and wait for another iteration after every few milliseconds."""
-        ends_ms = self._clock.monotonic_ms() + ISOLATED_TURN_MS
+        ends_ms = self._clock.monotonic_ms() + ISOLATED_STEP_MS
         while True:
             try:
                 next(work)
@@ -55,7 +55,7 @@ class LongSteps:
                 return result
             if self._clock.monotonic_ms() > ends_ms:
                 await self.wait()
-                ends_ms = self._clock.monotonic_ms() + ISOLATED_TURN_MS
+                ends_ms = self._clock.monotonic_ms() + ISOLATED_STEP_MS
 
     def _forget(self) -> None:
         self._spent_ms = 0.0

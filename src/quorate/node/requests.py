@@ -60,7 +60,7 @@ class PutRequest(PlainPutRequest, frozen=True):
     expiry_ms: Count = 0
     """When the value expires, in Unix milliseconds. If it is not 0, it overrides `ttl_ms`."""
 
-    def lifetime(self, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
+    def resolve_expiry(self, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
         """The `Sibling.kind` and `Sibling.expiry_ms` of the new value."""
         if self.expiry_ms:
             return VALUE, self.expiry_ms

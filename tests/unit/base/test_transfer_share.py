@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.base.admission.transfer_share import DISK_REST_MS, STEP_COUNTED_MAX_MS, TransferShare
+from quorate.base.admission.transfers import DISK_REST_MS, STEP_COUNTED_MAX_MS, TransferShare
 
 
 def worked(share: TransferShare, step_ms: float, percent: int) -> float:

@@ -14,7 +14,7 @@ from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.transition import Stage, side_of, staged
 from quorate.node.membership.create import create_ring
-from quorate.node.membership.current_ring import FILLED_KEY, LEDGER_KEY
+from quorate.node.membership.current_ring import BOOTSTRAPPED_KEY, LEDGER_KEY
 from quorate.node.membership.metadata import ClusterMetadata, following, of_value, to_value
 from quorate.node.membership.paxos.ledger import LedgerState
 from quorate.node.membership.paxos.protocol import Accepted, Ballot, RingValue
@@ -161,9 +161,9 @@ def test_a_plan_under_way_ends_and_keeps_every_write(regions, stage):
 def test_a_member_in_one_of_several_regions_of_level_1_is_filled_again(level, stays_filled):
     cluster = MembershipCluster(2, regions=("east", "west"))
     stop_at(cluster, level)
-    cluster.engines[1].data[Space.META, FILLED_KEY] = sealed(msgspec.msgpack.encode((0, 1)))
+    cluster.engines[1].data[Space.META, BOOTSTRAPPED_KEY] = sealed(msgspec.msgpack.encode((0, 1)))
     cluster.boot(1)
-    assert ((Space.META, FILLED_KEY) in cluster.engines[1].data) == stays_filled
+    assert ((Space.META, BOOTSTRAPPED_KEY) in cluster.engines[1].data) == stays_filled
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import StartupError
 from quorate.server.configuration import NodeConfiguration, check_configuration, clear_text_warning
-from quorate.server.network import certificates, watched_files
+from quorate.server.network import certificates
+from quorate.server.network import certificates as watched_files
 from quorate.server.network.certificates import ClientTls, PeerCertificate, read_certificate
 from quorate.server.settings.reloading import Reloading
 from tests.certificates import DAY_S, Authority

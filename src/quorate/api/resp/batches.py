@@ -317,7 +317,7 @@ class _Batch:
         places, table, clock = self._transaction.places, call.connection.server.commands, call.database.clock
 
         async def body(inside: Call) -> None:
-            step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
+            step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
             for place in places:
                 arguments = self._commands[place]
                 self._keep(call, place, await execute(inside, table.all[arguments[0].upper()], arguments))
@@ -327,7 +327,7 @@ class _Batch:
                     raise CallerError("the connection is closed, maybe for lack of memory")
                 if clock.monotonic_ms() > step_ends_ms:
                     await call.pause()
-                    step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
+                    step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
 
         failure = await call.outcome(until_known(call, self._transaction.keys, body, self._watched))
         if failure is not None:

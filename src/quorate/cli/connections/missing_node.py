@@ -7,9 +7,10 @@ starting a node where one is already running.
 from __future__ import annotations
 
 import json
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Final
 
-from quorate.cli.connections.http import http_get
+from quorate.cli.connections.tls import tls_context
 from quorate.net.address import join_address
 from quorate.server.cluster.identity import http_default
 from quorate.server.settings.addresses import LOOPBACK, parse_address
@@ -48,3 +49,25 @@ def _readiness(address: str) -> str | None:
     detail = document.get("detail")
     is_ours = str(document.get("type")).startswith("urn:quorate:")
     return detail if is_ours and isinstance(detail, str) and detail.isprintable() else None
+
+
+# Sends a single GET request to a node's HTTP port.
+
+
+def http_get(address: str, path: str, timeout_s: float, bytes_max: int) -> bytes:
+    """Return the first `bytes_max` bytes of the response, whatever its status. Return empty bytes if nothing
+    answers."""
+    host, port = parse_address(address)
+    tls = tls_context()
+    connection = (
+        HTTPConnection(host, port, timeout=timeout_s)
+        if tls is None
+        else HTTPSConnection(host, port, timeout=timeout_s, context=tls)
+    )
+    try:
+        connection.request("GET", path)
+        return connection.getresponse().read(bytes_max)
+    except (OSError, HTTPException):
+        return b""
+    finally:
+        connection.close()

@@ -143,7 +143,7 @@ class Attempts:
     def _lease_ms(self, among: int) -> int:
         """Return the lease for a lock. A large transaction needs it until it commits, or rivals would stop each
         other."""
-        least_ms = limits.TURN_LEASE_MS + among
+        least_ms = limits.TRANSACTION_LOCK_MS + among
         if among <= limits.FAN_OUT_REQUESTS_MAX:
             return min(least_ms + self._waited_ms() // 2, limits.INTENT_WAIT_MS_MAX)
         needed_ms = least_ms + _LEASE_PER_AGE * self._waited_ms()

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX, COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
+from quorate.base.limits import CHANGES_MAX, CHANGES_PER_STEP_MAX, COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
 from quorate.data.keys import Key
 from quorate.data.transactions.element_list import ElementList
@@ -87,7 +87,7 @@ def put_of(
     if not after.found:
         return PutRequest(*key, changes=DELETE) if found.found else None
     expiry_ms, done = draft.expiry_ms, (draft.changes or [])[: draft.changed][::-1]
-    if len(done) > CHANGES_PER_TURN_MAX:
+    if len(done) > CHANGES_PER_STEP_MAX:
         yield
         if (yield from _are_plain(done)):  # Plain changes are sent as they are, without lookups.
             return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiring(expiry_ms)))
@@ -159,7 +159,7 @@ def _edits(changes: list[Change], before: Members, after: Members) -> Divided[li
             else:
                 names.add(change.name)
     additions.reverse()
-    if len(names) + len(additions) >= CHANGES_MAX or len(additions) > CHANGES_PER_TURN_MAX:
+    if len(names) + len(additions) >= CHANGES_MAX or len(additions) > CHANGES_PER_STEP_MAX:
         return None
     if not after:
         return additions
@@ -167,10 +167,10 @@ def _edits(changes: list[Change], before: Members, after: Members) -> Divided[li
         yield
     edits: list[Change] = []
     ordered, any_exists, size_bytes = sorted(names), False, 0
-    for begin in range(0, len(ordered), CHANGES_PER_TURN_MAX):
+    for begin in range(0, len(ordered), CHANGES_PER_STEP_MAX):
         if begin:
             yield
-        part = ordered[begin : begin + CHANGES_PER_TURN_MAX]
+        part = ordered[begin : begin + CHANGES_PER_STEP_MAX]
         written = after.all_named(part)
         if len(ordered) > len(part):  # Reading a single part has checked its size already.
             size_bytes = _with_size(size_bytes, [element for elements in written for element in elements])

@@ -31,7 +31,7 @@ S = TypeVar("S", bound=Session)
 P = ParamSpec("P")
 
 _TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
-_KEEP_READS_MS: Final = limits.TURN_LEASE_MS // 2
+_KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
 """A rerun reuses reads up to this age. Older keys may have changed, and their locks need renewing."""
 _FREE_RUNS_MAX: Final = 12
 """This many runs that only discover more keys do not count as attempts."""
@@ -303,7 +303,7 @@ class _Batch:
         """If the bodies would block the node for too long, the last ones move to a new batch."""
         clock = self._database.clock
         outcomes: list[Any] = []
-        ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
+        ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
         for transaction in self._transactions:
             if outcomes and clock.monotonic_ms() > ends_ms:
                 self._start_again(self._transactions[len(outcomes) :])

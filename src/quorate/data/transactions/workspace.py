@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.limits import CHANGES_PER_TURN_MAX, PAGE_FANOUT
+from quorate.base.limits import CHANGES_PER_STEP_MAX, PAGE_FANOUT
 from quorate.base.steps import Divided, finished
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
@@ -164,7 +164,7 @@ class Workspace:
         for key, draft in self._drafts.items():
             if not draft.written:
                 continue
-            if unpaused > CHANGES_PER_TURN_MAX:
+            if unpaused > CHANGES_PER_STEP_MAX:
                 unpaused = 0
                 yield
             found = self.reads[key]

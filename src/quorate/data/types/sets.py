@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence, Set
 
-from quorate.base.limits import CHANGES_PER_TURN_MAX
+from quorate.base.limits import CHANGES_PER_STEP_MAX
 from quorate.data import moves, slices
 from quorate.data.keys import Key, check_element_name
 from quorate.data.session import Session
@@ -35,7 +35,7 @@ async def pop(session: Session, key: Key, count: int) -> list[bytes]:
         found = await elements.random_members(session, key, SET, most, before_write=True)
         return await slices.mapped(session, found, lambda part: [(SET + member, member) for member, _ in part])
 
-    if count > CHANGES_PER_TURN_MAX:
+    if count > CHANGES_PER_STEP_MAX:
         return await pops.take_many(session, key, count, choose_many)
 
     def chooser(session: Session) -> pops.Choose[bytes]:

@@ -11,7 +11,7 @@ from math import inf, isclose, nextafter
 from typing import Final, NamedTuple, TypeVar, cast
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX, ELEMENTS_MAX
+from quorate.base.limits import CHANGES_MAX, CHANGES_PER_STEP_MAX, ELEMENTS_MAX
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.session import Session
@@ -103,7 +103,7 @@ async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Ent
         entries = await entries_in(session, key, ByRank(0, min(most, CHANGES_MAX) - 1, highest), to_write=True)
         return await slices.mapped(session, entries, lambda part: [(SORTED_SET + one[1], one) for one in part])
 
-    if count > CHANGES_PER_TURN_MAX:
+    if count > CHANGES_PER_STEP_MAX:
         return await pops.take_many(session, key, count, choose_many, _with_score)
 
     def choose(found: Members, taken: Set[bytes]) -> dict[bytes, Entry]:

@@ -34,7 +34,7 @@ from quorate.storage.documents import load_whole, sealed
 log = logging.getLogger(__name__)
 
 GENERATION_KEY: Final = b"gossip_generation"
-NOTHING_FILLED: Final[RingRank] = (0, 0)
+NOT_BOOTSTRAPPED: Final[RingRank] = (0, 0)
 
 
 class GossipRounds:
@@ -57,7 +57,7 @@ class GossipRounds:
         self._on_time = on_time
         self._own = own
         self._software = software
-        self.filled: RingRank = NOTHING_FILLED
+        self.filled: RingRank = NOT_BOOTSTRAPPED
         """The ring that began the latest plan for which this node has finished bootstrapping."""
         self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
         self.on_ring()

@@ -59,7 +59,7 @@ class Bootstrap:
         """The bootstrapping partitions that lack at most the last writes before a power failure."""
         self.without_source = False
         """True if some partition has finished although no other replica had a complete copy."""
-        self.refilled_ms = float("-inf")
+        self.bootstrapped_ms = float("-inf")
         """When a partition last finished its bootstrap from a complete copy, on the monotonic clock."""
         self.urgent = False
         """True while a bootstrapping partition is waiting for a replica that is reachable."""
@@ -230,9 +230,9 @@ class Bootstrap:
                 compared = self.partitions.pop(partition)
                 self.without_source |= bool(compared) and not any(compared.values())
                 if any(compared.values()):
-                    self.refilled_ms = self._ports.clock.monotonic_ms()
+                    self.bootstrapped_ms = self._ports.clock.monotonic_ms()
         if partitions and not self.partitions:
-            self._all_filled()
+            self._end_bootstrap()
         return in_reach
 
     def _awaited(self, partitions: Iterable[int], out_of_reach: list[int]) -> dict[int, list[int]]:
@@ -289,7 +289,7 @@ class Bootstrap:
             self.partitions, self.without_source = {}, True
             self._finished()
 
-    def _all_filled(self) -> None:
+    def _end_bootstrap(self) -> None:
         seconds = (self._ports.clock.monotonic_ms() - self._began_ms) / 1000
         if seconds > 1.0:
             log.info("all partitions are filled from the other replicas, after %.1f s", seconds)

@@ -99,7 +99,7 @@ class Quorum(msgspec.Struct, frozen=True):
         """True if R + W > N, so that every read sees every write acknowledged before it."""
         return self.r + self.w > self.n
 
-    def filled_min(self, after: int) -> int:
+    def bootstrapped_min(self, after: int) -> int:
         """Return how many of the `after` new replicas must have bootstrapped before a plan may switch to this
         quorum."""
         return min(after, max(after - self.r + 1, self.w))

@@ -211,7 +211,7 @@ class RegisterValue:
             if self.record is not None or request.condition or request.repeated:
                 self._write(b"", "", TOMBSTONE, 0, request.operation, request.repeated)
             return self._done()
-        kind, expiry_ms = request.lifetime(self._rules.ttl_ms, self._clock.wall_ms())
+        kind, expiry_ms = request.resolve_expiry(self._rules.ttl_ms, self._clock.wall_ms())
         self._write(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
         return self._done()
 

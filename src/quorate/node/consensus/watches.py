@@ -170,7 +170,7 @@ class _Watchers:
 
         self._woken[key] = watch
         distance_ms = 4 * self._node.peers.patience_ms(watch[:1])
-        self._ports.scheduler.call_later(limits.WATCH_TURN_MS + distance_ms, on_time)
+        self._ports.scheduler.call_later(limits.WATCH_WAKE_MS + distance_ms, on_time)
 
     def _wake(self, member: int, number: int) -> None:
         message = KeyChanged(number)

@@ -13,7 +13,7 @@ from quorate.base.failure import Code
 from quorate.base.limits import (
     CHANGES_MAX,
     CHANGES_PER_MS_MIN,
-    CHANGES_PER_TURN_MAX,
+    CHANGES_PER_STEP_MAX,
     CONTENT_TYPE_BYTES_MAX,
     RECORD_BYTES_MAX,
 )
@@ -208,12 +208,12 @@ def writes_stream(changes: tuple[Change, ...]) -> bool:
 
 def is_long(changes: tuple[Change, ...]) -> bool:
     """True if there are so many changes that they are applied incrementally (`node.pages.long_writes`)."""
-    return len(changes) > CHANGES_PER_TURN_MAX
+    return len(changes) > CHANGES_PER_STEP_MAX
 
 
 def long_write_ms(usual_ms: int, changes: int) -> int:
     """The timeout of a write with this many changes, given that of an ordinary request."""
-    return usual_ms + (changes // CHANGES_PER_MS_MIN if changes > CHANGES_PER_TURN_MAX else 0)
+    return usual_ms + (changes // CHANGES_PER_MS_MIN if changes > CHANGES_PER_STEP_MAX else 0)
 
 
 def adopts(changes: tuple[Change, ...]) -> bool:

@@ -145,7 +145,7 @@ class Grantor:
         """True if the holder must store completion records. A new or restored replica knows nothing of earlier
         leases."""
         node = self.node
-        self._table.suspect_all(node.bootstrap.refilled_ms)
+        self._table.suspect_all(node.bootstrap.bootstrapped_ms)
         if self._moved_version != node.view.moved_version:
             self._moved_version = node.view.moved_version
             self._table.suspect_all(now_ms)

@@ -39,7 +39,7 @@ from quorate.storage.documents import load, sealed
 log = logging.getLogger(__name__)
 
 LEDGER_KEY: Final = b"ring"
-FILLED_KEY: Final = b"filled"
+BOOTSTRAPPED_KEY: Final = b"filled"
 """Stores the plan for which this node has finished bootstrapping (`plans.bootstrap`)."""
 PARKED_MESSAGES_MAX: Final = 8_192
 PARKED_BYTES_MAX: Final = 32 * MIB
@@ -221,7 +221,7 @@ class CurrentRing(LocalRing):
         state = migrated_ledger(stored)
         if state != stored:
             if must_bootstrap_again(stored.ring):
-                self._ports.engine.write([(Space.META, FILLED_KEY, None)])
+                self._ports.engine.write([(Space.META, BOOTSTRAPPED_KEY, None)])
             self._write(state)
         return state
 

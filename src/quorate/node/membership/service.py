@@ -70,7 +70,7 @@ class RingService:
             lambda: node.bootstrap.lacks_writes() or bool(node.storage.emptied.notice),
             node.peers.clocks.on_time,
         )
-        self.plan_bootstrap = PlanBootstrap(node, self._on_filled)
+        self.plan_bootstrap = PlanBootstrap(node, self._on_bootstrapped)
         self.conversion = Conversion(node, self.plan_bootstrap)
         driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
         self._plan_driver = driver
@@ -186,7 +186,7 @@ class RingService:
         if self._lingering:
             self._ports.scheduler.call_later(LINGER_MAX_MS, self._set_members)
 
-    def _on_filled(self, rank: tuple[int, int]) -> None:
+    def _on_bootstrapped(self, rank: tuple[int, int]) -> None:
         self.gossip.filled = rank
         self.gossip.on_ring()
         self._plan_driver.report()

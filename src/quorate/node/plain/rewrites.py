@@ -22,7 +22,7 @@ def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
     if not request.delete:
         changes.append(Change(EXCHANGE, b"", request.value))
         if request.ttl_ms >= 0 or request.expiry_ms:
-            changes.append(Change(ASSIGN, EXPIRY, request.lifetime(0, now_ms)[1]))
+            changes.append(Change(ASSIGN, EXPIRY, request.resolve_expiry(0, now_ms)[1]))
     return PutRequest(
         request.bucket, request.key, w=request.w, timeout_ms=timeout_ms, strict=request.strict, changes=tuple(changes)
     )

@@ -246,7 +246,7 @@ class CrossRegionReplication:
     def version(self) -> int:
         return self._view.version
 
-    def fenced(self) -> bool:
+    def is_read_only(self) -> bool:
         """True if this node has become read-only."""
         return bool(self._read_only_mode.reason)
 
@@ -338,7 +338,7 @@ class _PassedOn:
         count."""
         if self._committed is None:
             return
-        enough = self._committed and not self._far.fenced() and self._is_on_enough()
+        enough = self._committed and not self._far.is_read_only() and self._is_on_enough()
         if self._origin and (enough or not self._awaited or not self._committed):
             status = Status.OK if enough else Status.FENCED
             self._far.ports.transport.send(self._origin, WriteReply(self.message.id, status))

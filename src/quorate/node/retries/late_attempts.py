@@ -13,7 +13,12 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate.base.errors import StorageError
-from quorate.base.limits import ENDINGS_ANSWERS_MAX, ENDINGS_ASKED_MAX, ENDINGS_CHUNK_ROWS, ENDINGS_WAIT_MS
+from quorate.base.limits import (
+    DEDUPLICATION_ANSWERS_MAX,
+    DEDUPLICATION_ASKED_MAX,
+    DEDUPLICATION_STEP_ROWS,
+    DEDUPLICATION_WAIT_MS,
+)
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answers
@@ -52,7 +57,7 @@ class Question(NamedTuple):
 
 
 def question_about(key: bytes, record: Record) -> Question:
-    operations = [one.operation for one in attempts_in_doubt(record)[:ENDINGS_ASKED_MAX]]
+    operations = [one.operation for one in attempts_in_doubt(record)[:DEDUPLICATION_ASKED_MAX]]
     return Question(key, record.clock, operations, tuple([one.dot for one in record.siblings]))
 
 
@@ -114,7 +119,7 @@ class LateAttempts:
         answered."""
         key, peers = question.key, self._peers
         members = [one for one in self._unasked(question) if peers.usable(one)]
-        work_ms = min(ENDINGS_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))
+        work_ms = min(DEDUPLICATION_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))
         replies = await answers(
             peers, members, lambda number: DeduplicationAsk(number, key, question.operations), work_ms
         )
@@ -126,7 +131,7 @@ class LateAttempts:
                 self._storage.deduplication.add(key, entries)
             if reply.status == Status.OK:
                 answered.add(member)
-        if len(self._answered) >= ENDINGS_ANSWERS_MAX:
+        if len(self._answered) >= DEDUPLICATION_ANSWERS_MAX:
             self._answered.clear()
         if question.dots:
             self._answered[key] = (question, answered)
@@ -190,7 +195,9 @@ class LateAttempts:
     async def _settle_pass(self) -> None:
         start, lacks_answers = b"", False
         try:
-            while self._may_write() and (keys := self._storage.deduplication.keys_in_doubt(start, ENDINGS_CHUNK_ROWS)):
+            while self._may_write() and (
+                keys := self._storage.deduplication.keys_in_doubt(start, DEDUPLICATION_STEP_ROWS)
+            ):
                 start = keys[-1] + b"\0"
                 for key in keys:
                     lacks_answers |= not (self._may_write() and await self._settle(key))
@@ -258,6 +265,6 @@ class LateAttempts:
     async def _collect(self) -> None:
         start, before = ENTRY_ROWS, (self._ports.clock.wall_ms() - EXPIRED_KEPT_MS) << LOGICAL_BITS
         while start and self._may_write():
-            start = self._storage.deduplication.remove_older(before, start, ENDINGS_CHUNK_ROWS)
+            start = self._storage.deduplication.remove_older(before, start, DEDUPLICATION_STEP_ROWS)
             await admission(self._ports, self._load.background, 1)
             await pause(self._ports, 1)

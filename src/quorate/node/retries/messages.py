@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from quorate.base.limits import (
-    ENDINGS_ASKED_MAX,
+    DEDUPLICATION_ASKED_MAX,
 )
 from quorate.base.ranges import (
     Count,
@@ -19,7 +19,7 @@ from quorate.net.messages import PeerMessage, PeerReply
 
 
 class DeduplicationReply(PeerReply, frozen=True, tag=234):
-    entries: Annotated[list[DeduplicationEntry], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []
+    entries: Annotated[list[DeduplicationEntry], Meta(max_length=2 * DEDUPLICATION_ASKED_MAX)] = []
 
 
 class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
@@ -27,7 +27,7 @@ class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
 
     id: Count
     key: StorageKey
-    operations: Annotated[list[Hash], Meta(max_length=ENDINGS_ASKED_MAX)]
+    operations: Annotated[list[Hash], Meta(max_length=DEDUPLICATION_ASKED_MAX)]
 
     replies = (DeduplicationReply,)
     checks_key = True

@@ -152,7 +152,7 @@ class Committer:
         done = isinstance(result, CommitResult) and result.done
         # Large transactions reply only after cleanup. Otherwise a client could start them faster than they are cleaned
         # up, or its next request could time out behind a long write.
-        is_long = commit.changes_max > limits.CHANGES_PER_TURN_MAX
+        is_long = commit.changes_max > limits.CHANGES_PER_STEP_MAX
         replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX and not is_long
         if replies_first:
             node.ports.scheduler.call_soon(partial(reply, result))
@@ -254,7 +254,7 @@ class _Commit:
 
     def _commit_record_would_remain(self, sent_ms_ago: float) -> bool:
         """True if a commit record would still exist. It is removed when old, or by a change of `conflicts` and back."""
-        return sent_ms_ago < limits.COMMIT_MARK_KEPT_MS / 2 and self._node.view.version < self._ring_version + 2
+        return sent_ms_ago < limits.COMMIT_RECORD_KEPT_MS / 2 and self._node.view.version < self._ring_version + 2
 
 
 def _stopwatch(node: NodeContext) -> Callable[[], float]:

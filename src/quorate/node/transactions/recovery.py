@@ -165,7 +165,7 @@ class Recovery:
             since_ms = self._seen_ms[key, intent.transaction]
             if since_ms == now_ms or not self._is_overdue(intent, since_ms, intent.patience_ms + LOOK_INTERVAL_MS):
                 intent = None
-        old_ms = now_ms - limits.COMMIT_MARK_KEPT_MS
+        old_ms = now_ms - limits.COMMIT_RECORD_KEPT_MS
         return Pending(
             intent, tuple([one for one in pending.commit_records if self._seen_ms[key, one.transaction] <= old_ms])
         )

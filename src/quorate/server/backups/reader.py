@@ -61,7 +61,7 @@ def _resolved(body: bytes) -> bytes:
     return encode_record(resolve_last_write_wins(record)) if len(record.siblings) > 1 else body
 
 
-def _may_have_endings(snapshot: Snapshot) -> bool:
+def _may_have_deduplication(snapshot: Snapshot) -> bool:
     try:
         return next(iter(snapshot.scan(Space.META, ENTRY_ROWS, prefix_end(ENTRY_ROWS))), None) is not None
     except StorageError:
@@ -87,7 +87,7 @@ class BackupReader:
         self._tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._snapshots = {node: Snapshot(backup.store_of(node), damaged=True) for node in backup.readable}
         self._stored_pages = BackupPages(self._snapshots.values())
-        self._with_endings = [one for one in self._snapshots.values() if _may_have_endings(one)]
+        self._with_deduplication = [one for one in self._snapshots.values() if _may_have_deduplication(one)]
         self._pages = PageSet()
         """The pages of the key that is being read, including those that merges and intents have created."""
 
@@ -112,7 +112,7 @@ class BackupReader:
                 except PagesMissing:
                     self._note_lost(key)
                     continue
-            if self._with_endings:
+            if self._with_deduplication:
                 body = self._without_ended_attempts(key, body, shows_one)  # noqa: PLW2901
             if not body.startswith(_NEVER_WRITTEN, 1):
                 yield key if named == prefix else named + key[len(prefix) :], _resolved(body) if shows_one else body
@@ -128,12 +128,12 @@ class BackupReader:
             record = decode_record(body)
         except msgspec.DecodeError:
             return body  # Pass an undecodable record on unchanged. The code that uses it reports the error.
-        shown = with_names_restored(record, partial(self._endings, key), shows_one)
+        shown = with_names_restored(record, partial(self._deduplication_entries, key), shows_one)
         return body if shown is record else encode_record(shown)
 
-    def _endings(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
+    def _deduplication_entries(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
         found: list[DeduplicationEntry] = []
-        for snapshot in self._with_endings:
+        for snapshot in self._with_deduplication:
             # Skip a damaged part, because other parts have the same deduplication entries.
             with suppress(StorageError):
                 found += entries_in(partial(snapshot.get, Space.META), key, operation)

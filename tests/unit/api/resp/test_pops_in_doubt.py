@@ -34,7 +34,7 @@ def test_the_element_goes_to_one_other_client_although_marks_are_gone_and_the_ri
     cluster, worker, outage = begin(pop, done)
     other = cluster.client(2)
     worker.hang_up()
-    cluster.world.run(limits.COMMIT_MARK_KEPT_MS + 3_000)
+    cluster.world.run(limits.COMMIT_RECORD_KEPT_MS + 3_000)
     assert not cluster.pending()
     version = cluster.nodes[1].view.version
     for ttl in (100, 200, 300):
@@ -154,7 +154,7 @@ def test_entries_of_a_stream_return_to_their_group() -> None:
 @pytest.mark.parametrize("done", [False, True])
 def test_getdel_waits_for_its_outcome(done: bool) -> None:
     cluster, worker, outage = begin(("GETDEL", KEY), done, f"SET {KEY} job")
-    cluster.world.run(limits.COMMIT_MARK_KEPT_MS + 3_000)
+    cluster.world.run(limits.COMMIT_RECORD_KEPT_MS + 3_000)
     assert not worker.has_reply()
     outage.end()
     assert worker.reply() == b"job" and worker.call("EXISTS", KEY) == 0
@@ -190,7 +190,7 @@ def test_a_transaction_that_pops_waits_for_its_outcome_and_runs_once(name: str, 
     other.call("RPUSH", KEY, "job", "next")
     worker, outage = cluster.client(1), Outage(cluster, done)
     worker.send(*TRANSACTIONS[name])
-    cluster.world.run(limits.COMMIT_MARK_KEPT_MS + 3_000)
+    cluster.world.run(limits.COMMIT_RECORD_KEPT_MS + 3_000)
     assert not worker.has_reply() and not cluster.pending()
     outage.end()
     assert "'job'" in str(worker.reply())

@@ -10,10 +10,10 @@ import pytest
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import MIB
 from quorate.cli.import_export.redis import health
+from quorate.cli.import_export.redis.contents import plans
 from quorate.cli.import_export.redis.health import Health, Room, wait_for_primary
 from quorate.cli.import_export.redis.pages import Pace
 from quorate.cli.import_export.redis.servers import Server
-from quorate.cli.import_export.redis.sizes import plans
 
 CACHE = {"maxmemory": 100 * MIB, "used_memory": 96 * MIB, "maxmemory_policy": "allkeys-lru", "evicted_keys": 7}
 REPLICA = {"role": "slave", "master_link_status": "up", "slave_repl_offset": 14}

@@ -13,7 +13,7 @@ from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.repair.messages import TreeRoots
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage
-from quorate.node.membership.plans.bootstrap import FILLED_KEY
+from quorate.node.membership.plans.bootstrap import BOOTSTRAPPED_KEY
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
@@ -136,7 +136,7 @@ def test_it_is_filled_when_that_is_durable_and_not_before() -> None:
     engine = cluster.engines[4]
     engine.held_syncs = []
     cluster.world.run(10_000)
-    assert (Space.META, FILLED_KEY) in engine.data, "it is written down"
+    assert (Space.META, BOOTSTRAPPED_KEY) in engine.data, "it is written down"
     assert not any(said_filled(cluster, number) for number in (1, 2, 3, 4))
     assert cluster.stage(1) == Stage.READ_OLD
     held, engine.held_syncs = engine.held_syncs, None

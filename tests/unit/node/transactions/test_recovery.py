@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.limits import COMMIT_MARK_KEPT_MS
+from quorate.base.limits import COMMIT_RECORD_KEPT_MS
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import APPLY, COMMIT, FORGET, PREPARE
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
@@ -38,7 +38,7 @@ def test_intents_and_marks_go_without_any_request(cluster: TransactionCluster, s
     cluster.interrupt(1, step)
     cluster.world.run(2_100)
     assert not [pending for pending in cluster.pending() if pending.intent]
-    cluster.world.run(COMMIT_MARK_KEPT_MS + 1_000)
+    cluster.world.run(COMMIT_RECORD_KEPT_MS + 1_000)
     assert not cluster.pending()
     assert cluster.client(2).call("MGET", "b:x", "c:y") == values
 

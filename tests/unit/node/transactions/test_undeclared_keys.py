@@ -52,7 +52,7 @@ def test_a_write_between_two_runs_does_not_half_show(kind: str) -> None:
 def test_keys_of_other_clients_do_not_count_against_a_script(monkeypatch: pytest.MonkeyPatch, turn_ms: int) -> None:
     """Scripts that declare the same keys share a batch, and the keys that they use are too many for one."""
     monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", 8)
-    monkeypatch.setattr(limits, "ISOLATED_TURN_MS", turn_ms)
+    monkeypatch.setattr(limits, "ISOLATED_STEP_MS", turn_ms)
     script = "for number = 1, 6 do redis.call('INCR', ARGV[1] .. number) end return redis.call('INCR', KEYS[1])"
     cluster = TransactionCluster()
     clients = [cluster.client(1) for _ in range(4)]

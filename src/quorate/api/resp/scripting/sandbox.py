@@ -26,7 +26,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.scripting.source import checked_text, with_safe_functions
 from quorate.base.errors import CallerError
 from quorate.base.limits import (
-    ISOLATED_TURN_MS,
+    ISOLATED_STEP_MS,
     KIB,
     LONG_SCRIPT_MS_MAX,
     MIB,
@@ -54,7 +54,7 @@ _ARGUMENTS_BETWEEN: Final = 32
 """How many arguments are passed to Lua between two checks of the time."""
 _TOO_LONG: Final = b"the script has run for too long"
 _NO_MEMORY: Final = b"ERR not enough memory"
-_STEP_S: Final = ISOLATED_TURN_MS / 1000
+_STEP_S: Final = ISOLATED_STEP_MS / 1000
 _STOP: Final = replies.error("ERR", "the script was stopped")
 _THREAD_STACK_BYTES: Final = 16 * MIB
 """Lua's deepest recursion in C needs about 2 MiB, and some systems give a thread less by default."""

@@ -200,7 +200,7 @@ def _unfilled(pair: Change, whole: Collection[int], spared: Collection[int], quo
     if not changed:
         return newcomers
     missing = [number for number in after if number not in whole]
-    if len(after) - len(missing) < max(quorum.filled_min(len(after)) for quorum in changed):
+    if len(after) - len(missing) < max(quorum.bootstrapped_min(len(after)) for quorum in changed):
         return missing
     awaited = newcomers if len(changed) < len(quorums) else []
     return [number for number in missing if number not in spared or number in awaited]

@@ -21,11 +21,11 @@ import msgspec
 from quorate.base.errors import StorageError
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.gossip import RingRank
-from quorate.dynamo.gossip.gossiper import NOTHING_FILLED
+from quorate.dynamo.gossip.gossiper import NOT_BOOTSTRAPPED
 from quorate.dynamo.ring.schemes import Scheme, sources_awaited
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.context import NodeContext
-from quorate.node.membership.current_ring import FILLED_KEY
+from quorate.node.membership.current_ring import BOOTSTRAPPED_KEY
 from quorate.node.membership.joint import JointPlacement
 from quorate.storage.documents import load_whole, sealed
 
@@ -44,7 +44,7 @@ Part = tuple[Scheme, int]
 class PlanBootstrap:
     """The partitions that this node must still fetch or compare for the current plan."""
 
-    def __init__(self, node: NodeContext, on_filled: Callable[[RingRank], None]) -> None:
+    def __init__(self, node: NodeContext, on_bootstrapped: Callable[[RingRank], None]) -> None:
         """`on_filled(rank)` is called once the bootstrap is complete and durable. `rank` identifies the ring that began
         the plan."""
         self._ports = node.ports
@@ -54,8 +54,8 @@ class PlanBootstrap:
         self._rings = node.rings
         self._storage = node.storage
         self._bootstrap = node.bootstrap
-        self._on_filled = on_filled
-        self._rank: RingRank = NOTHING_FILLED
+        self._on_bootstrapped = on_bootstrapped
+        self._rank: RingRank = NOT_BOOTSTRAPPED
         """The rank of the ring that began the current plan."""
         self.total = 0
         self.waiting: dict[Part, dict[int, bool]] = {}
@@ -71,7 +71,7 @@ class PlanBootstrap:
         self._given_ms = 0.0
         """When this node last received a complete partition."""
         self._waits_for_first = True
-        self._converted: RingRank = NOTHING_FILLED
+        self._converted: RingRank = NOT_BOOTSTRAPPED
         """The rank of the latest plan for which this node has finished its part of a conversion."""
         self._noted = False
         """True once the completion is recorded, or is being recorded."""
@@ -79,8 +79,8 @@ class PlanBootstrap:
         self.filled = self._load()
 
     def start(self) -> None:
-        if self.filled != NOTHING_FILLED:
-            self._on_filled(self.filled)
+        if self.filled != NOT_BOOTSTRAPPED:
+            self._on_bootstrapped(self.filled)
         self.on_ring()
         self._tick()
 
@@ -230,19 +230,19 @@ class PlanBootstrap:
         def synced(error: StorageError | None) -> None:
             if error is None:
                 self.filled = rank
-                self._on_filled(rank)
+                self._on_bootstrapped(rank)
 
         try:
             self._storage.commits.flush()
-            self._ports.engine.write([(Space.META, FILLED_KEY, sealed(msgspec.msgpack.encode(rank)))])
+            self._ports.engine.write([(Space.META, BOOTSTRAPPED_KEY, sealed(msgspec.msgpack.encode(rank)))])
             self._ports.engine.sync(synced)
         except StorageError as error:
             self._noted = False
             log.error("could not record the end of the bootstrap: %s", error)
 
     def _load(self) -> RingRank:
-        raw = load_whole(self._ports.engine, FILLED_KEY)
-        return NOTHING_FILLED if raw is None else msgspec.msgpack.decode(raw, type=tuple[int, int])
+        raw = load_whole(self._ports.engine, BOOTSTRAPPED_KEY)
+        return NOT_BOOTSTRAPPED if raw is None else msgspec.msgpack.decode(raw, type=tuple[int, int])
 
     # --- for people ---
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.errors import StorageError
-from quorate.base.limits import CONTESTS_MAX
+from quorate.base.limits import CONFLICT_SCANS_MAX
 from quorate.base.node_ports import Ports
 from quorate.net.messages import Status
 from quorate.net.waits import pause, run
@@ -15,7 +15,7 @@ from quorate.node.pages.layout import roots_of
 from quorate.node.pages.replica.store import CONFLICT, PageStore
 from quorate.node.plain.second_round import Told
 
-_HOLDERS: Final = range(CONFLICT, CONFLICT - CONTESTS_MAX, -1)
+_HOLDERS: Final = range(CONFLICT, CONFLICT - CONFLICT_SCANS_MAX, -1)
 
 
 class ConflictReplies:
