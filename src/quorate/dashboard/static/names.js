@@ -33,7 +33,7 @@ export const linkTo = (bucket, key) => `#data/${escaped(bucket)}${key === undefi
 /** The items of a DynamoDB table are the keys of such a bucket. */
 export const TABLE_PREFIX = "dynamodb.";
 export const isTable = (bucket) => typeof bucket === "string" && bucket.startsWith(TABLE_PREFIX);
-/** This bucket holds the tokens of transactions on tables, and the streams of deleted tables. */
+/** This bucket holds the tokens of transactions on tables. */
 export const TABLES_BUCKET = "dynamodb";
 
 /** The key of the item that a key in a table's bucket stands for, or else its purpose (see `data/tables/table.py`). */

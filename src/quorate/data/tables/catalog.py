@@ -216,7 +216,7 @@ class Catalog:
             if table is None or not table.deleting:
                 return True
             if deleted_streams.streams_to_keep(session, table):
-                await self.prepare_bucket(session, TOKEN_BUCKET)
+                await self.prepare_bucket(session, deleted_streams.BUCKET)
                 if not await deleted_streams.keep(session, table, until_ms):
                     return False
             result = await steps.Wait[Admin | Failure](delete)

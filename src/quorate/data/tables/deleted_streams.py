@@ -1,13 +1,13 @@
 """Keeps the streams of a deleted table readable for 24 hours, as DynamoDB does.
 
-Deleting a table drops its whole bucket. So its streams are first closed to writers, and copied into `TOKEN_BUCKET`
-under these keys, which expire:
+Deleting a table drops its whole bucket. So its streams are first closed to writers, and copied into `BUCKET` under
+these keys, which expire:
 
     {deleted}<table> <stream>               the table's key schema with this one stream, written last
     <table> <stream>.<shard>[.<page>]       the records, as in `streams`
     <table> <stream>.<shard>+               the number of the next page to copy
 
-Copying is idempotent, so any node can continue it after an interruption. No token has such a key.
+Copying is idempotent, so any node can continue it after an interruption.
 """
 
 from __future__ import annotations
@@ -25,10 +25,12 @@ from quorate.data.session import Session
 from quorate.data.tables import limits, streams
 from quorate.data.tables.storage import decoded, load, store, transact
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, bucket_of
-from quorate.node.buckets.table_names import TOKEN_BUCKET
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.store import KeysRequest
 from quorate.node.users.users import EVERYTHING
 
+BUCKET: Final = BUCKET_PREFIX
+"""No table has this bucket, and a right to a prefix of its name includes every table."""
 _PREFIX: Final = b"{deleted}"
 _TTL_MS: Final = limits.STREAM_RETENTION_MS
 _PAGES_PER_STEP: Final = 16
@@ -38,7 +40,7 @@ _NUMBERS: Final = msgspec.json.Decoder(int)
 
 def head_key(table: Table, stream: Stream, shard: int) -> Key:
     """The copy of a shard's head."""
-    return TOKEN_BUCKET, b"%b.%d" % (_name(table.name, stream.created_ms), shard)
+    return BUCKET, b"%b.%d" % (_name(table.name, stream.created_ms), shard)
 
 
 def _name(table_name: str, created_ms: int) -> bytes:
@@ -55,7 +57,7 @@ def trusted(session: Session) -> Session:
 def streams_to_keep(session: Session, table: Table) -> list[Stream]:
     """The streams that outlive the table. If it is confined to some regions, none do: the copies would leave them."""
     regions = session.store.bucket_properties(table.bucket).regions
-    if regions and regions != session.store.bucket_properties(TOKEN_BUCKET).regions:
+    if regions and regions != session.store.bucket_properties(BUCKET).regions:
         return []
     return [stream for stream in table.streams if stream.is_kept(session.now_ms())]
 
@@ -70,7 +72,7 @@ async def keep(session: Session, table: Table, until_ms: float) -> bool:
                 return False
         closed = replace(stream, disabled_ms=stream.disabled_ms or session.now_ms())
         remains = Table(table.name, table.id, table.created_ms, table.schema, streams=(closed,))
-        await store(session, (TOKEN_BUCKET, _PREFIX + _name(table.name, stream.created_ms)), remains, _TTL_MS)
+        await store(session, (BUCKET, _PREFIX + _name(table.name, stream.created_ms)), remains, _TTL_MS)
     return True
 
 
@@ -85,7 +87,7 @@ async def _copy_shard(session: Session, table: Table, stream: Stream, shard: int
     latest = await transact(session, [(table.bucket, DESCRIPTION_KEY), head], close)
     if latest is None:
         return False
-    progress = TOKEN_BUCKET, copy[1] + b"+"
+    progress = BUCKET, copy[1] + b"+"
     first = (
         await load(session, progress, _NUMBERS) or await streams.position_at(session, head) // streams.PAGE_POSITIONS
     )
@@ -102,7 +104,7 @@ async def _copy_shard(session: Session, table: Table, stream: Stream, shard: int
 async def find(session: Session, table_name: str, created_ms: int) -> Table | None:
     """The deleted table that had this stream, with only that stream."""
     require(session.account, Need.READ, bucket_of(table_name))
-    key = TOKEN_BUCKET, _PREFIX + _name(table_name, created_ms)
+    key = BUCKET, _PREFIX + _name(table_name, created_ms)
     if not session.is_register(key):
         return None
     return await load(trusted(session), key, _TABLES)
@@ -115,10 +117,10 @@ async def listed(session: Session, table_name: str, after: tuple[str, int], coun
     """
     found: list[Table] = []
     start = _name(*after) + b"\0"
-    request = KeysRequest(TOKEN_BUCKET, _PREFIX, limits.LISTED_ITEMS_MAX, start=start, values=True)
+    request = KeysRequest(BUCKET, _PREFIX, limits.LISTED_ITEMS_MAX, start=start, values=True)
     if table_name:
         request = replace(request, start=max(start, f"{table_name} ".encode()), stop=f"{table_name}!".encode())
-    while len(found) < count and session.is_register((TOKEN_BUCKET, _PREFIX)):
+    while len(found) < count and session.is_register((BUCKET, _PREFIX)):
         page = await trusted(session).keys(request)
         tables = [decoded(result, _TABLES) for result in page.results]
         found += [table for table in tables if table is not None and session.account.reads(table.bucket)]

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from quorate.base.keyspace import bucket_name, split_storage_key
+from quorate.base.ports import Space
 from quorate.data.tables import catalog, deleted_streams
 from quorate.node.store import MembershipChange
 from quorate.node.users.users import Account, User
@@ -130,6 +132,24 @@ def test_upkeep_finishes_copying_a_long_stream(monkeypatch: pytest.MonkeyPatch) 
     assert cluster.records(arn) == records
     cluster.keep_up()
     assert (cluster.ask("ListTables")["TableNames"], cluster.records(arn)) == ([], records)
+
+
+def test_the_stream_of_a_deleted_table_needs_the_right_to_that_table() -> None:
+    cluster = TableCluster(1)
+    arn = cluster.create(**stream())["LatestStreamArn"]
+    cluster.ask("PutItem", Item=item(pk="a", v="secret"))
+    cluster.ask("DeleteTable")
+    other = Account("other", User(write=["dynamodb", "dynamodb.other*"]))
+    holders = {
+        bucket_name(split_storage_key(key)[1])
+        for (space, key), stored in cluster.engines[1].data.items()
+        if space == Space.DATA and b"secret" in stored
+    }
+    assert holders
+    assert not any(map(other.reads, holders))
+    with pytest.raises(Refused, match="AccessDenied"):
+        cluster.ask("DescribeStream", account=other, StreamArn=arn)
+    assert cluster.ask("DescribeStream", account=Account("reader", User(read=[BUCKET])), StreamArn=arn)
 
 
 def first_iterator(cluster: TableCluster, arn: str) -> str:
