@@ -29,6 +29,7 @@ from quorate.api.dynamodb.capacity import CAPACITY, Meter, summed
 from quorate.api.dynamodb.clauses import Clauses
 from quorate.api.dynamodb.shapes import Shape, checked_request, list_of, one_of, structure
 from quorate.base.errors import CallerError, Forbidden
+from quorate.base.failure import Failure
 from quorate.data.session import Failed, Session
 from quorate.data.tables import indexes, limits, statement_keys, writes
 from quorate.data.tables.errors import Mismatch, TableError, invalid
@@ -212,6 +213,9 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
 
     consumed: list[Document] = []
     for at, result in zip(singles, await batches.try_each(call, list(singles), run), strict=True):
+        if isinstance(result, Failed) and not is_read and call.attempt is not None and call.attempt.is_retry:
+            # An earlier attempt may have applied the statement. An `Error` would make the client send it as a new one.
+            raise Failed(Failure("unknown", result.failure.message))
         if isinstance(result, Exception):
             responses[at]["Error"] = _batch_error(result)
             continue

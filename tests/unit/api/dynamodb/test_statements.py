@@ -245,6 +245,18 @@ def test_a_statement_needs_its_rights_and_counts_once_if_it_is_retried(table: Ta
         table.ask("ExecuteStatement", account=Account("other", User()), **entry("SELECT * FROM things"))
 
 
+def test_a_retried_batch_does_not_report_an_applied_statement_as_failed() -> None:
+    cluster = TableCluster(3)
+    cluster.create({"pk": "S", "sk": "N"})
+    cluster.ask("PutItem", Item=item(pk="a", sk=0, n=1))
+    request = {"Statements": [entry(f"UPDATE things SET n = n + 1 {ONE}")]}
+    for is_retry, status in ((False, 200), (True, 500)):
+        replies = cluster.send("BatchExecuteStatement", request, attempt=Attempt("id", is_retry))
+        cluster.until(replies.__len__)
+        assert replies[0].status == status, replies
+        cluster.isolate(1)
+
+
 CHANGES = [
     ("SET n = ?", "SET n = :v", 1),
     ("SET n = n + ?", "SET n = n + :v", 2),
