@@ -5,6 +5,7 @@ build (`builds`) has these rows:
 
     "e"  stored bucket  term  key    → partition, length of the term
     "t"  storage key                 → the key's terms
+    "x"                              → the latest time at which entries of expired keys were deleted
 
 The second kind shows which entries a write replaces, even if the old record is damaged. A change feed is a build too,
 with other rows (`feed_list`).
@@ -216,8 +217,19 @@ class IndexEntries:
             if size_bytes >= SCAN_CHUNK_BYTES:
                 break
         if batch:
-            self.write(batch)
+            pruned = max(now_ms, self._pruned_ms(build)).to_bytes(8, "big")
+            self.write([*batch, (Space.META, build.prefix + b"x", sealed(pruned))])
         return [entry for entry in entries if entry[1] not in expired]
+
+    def _pruned_ms(self, build: Build) -> int:
+        stored = self._engine.get(Space.META, build.prefix + b"x")
+        return int.from_bytes((stored and opened(stored)) or b"", "big")
+
+    def rebuild_if_clock_was_ahead(self, build: Build) -> None:
+        """Restart the backfill if `without_expired` ran with a clock far ahead, and so took live keys for expired."""
+        if self._pruned_ms(build) > self._ports.clock.wall_ms() + self._ports.options.clock_skew_max_ms:
+            self.write([(Space.META, build.prefix + b"x", None), build.moved_to(b"")])
+            self.on_work()
 
     def listed(
         self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0

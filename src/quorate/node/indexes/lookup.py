@@ -135,6 +135,8 @@ class Lookup:
         try:
             # Flush first, because a failure to index a record moves the backfill back.
             self._node.storage.commits.flush()
+            if not build.index.attributes:
+                self._entries.rebuild_if_clock_was_ahead(build)
             partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
             if question.removed_ms and not self._entries.removals.reaches_back(question.removed_ms):
                 return IndexReply(question.id, Status.NOT_READY)

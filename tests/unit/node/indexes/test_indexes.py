@@ -171,6 +171,23 @@ def test_a_query_removes_the_entries_of_expired_keys_until_they_are_written_agai
     assert query(cluster, "FROM", 0, "LIMIT", 2) == [KEYS[10], *KEYS[20:]]
 
 
+def test_keys_return_to_the_index_after_a_fast_clock_is_corrected() -> None:
+    cluster = MembershipCluster(1)
+    create(cluster)
+    for number, key in enumerate(KEYS):
+        put(cluster, key, number, "EX", 9_000 if number >= 20 else 600)
+    cluster.world.run(5_000)
+    cluster.wait(hours=1)
+    assert query(cluster, "FROM", 0, "LIMIT", 2) == KEYS[20:]
+    cluster.kill(1)
+    cluster.wait(hours=-1)
+    cluster.come_back(1)
+    cluster.world.run(5_000)
+    assert "being built" in str(call(cluster, "KV.QUERY", "b", "n", "FROM", 0))
+    until_ready(cluster)
+    assert query(cluster, "FROM", 0) == KEYS
+
+
 def test_a_field_of_a_paged_hash_is_indexed() -> None:
     cluster = MembershipCluster(4, options=NodeOptions(page_fanout=2))
     call(cluster, "HSET", "b:k", "n", 1, *range(200))
