@@ -146,7 +146,7 @@ def test_whatever_happens_all_agree_in_the_end_and_no_table_ever_goes_back(
         elif gossip is None:
             continue
         elif action == "announce":
-            gossip.announce(replace(gossip.own.facts, filled=(0, argument)))
+            gossip.announce(replace(gossip.own.facts, bootstrapped=(0, argument)))
         elif action == "remove":
             rank = (0, cluster.nodes[argument].ring[1] + 1)
             cluster.rings.setdefault(rank, members(*(n for n in cluster.rings[0, rank[1] - 1] if n != number)))

@@ -16,7 +16,6 @@ from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import StartupError
 from quorate.server.configuration import NodeConfiguration, check_configuration, clear_text_warning
 from quorate.server.network import certificates
-from quorate.server.network import certificates as watched_files
 from quorate.server.network.certificates import ClientTls, PeerCertificate, read_certificate
 from quorate.server.settings.reloading import Reloading
 from tests.certificates import DAY_S, Authority
@@ -134,7 +133,7 @@ def test_passwords_in_clear_text_are_a_warning() -> None:
 def test_a_replaced_peer_certificate_is_used_without_a_signal(
     authority: Authority, configuration: NodeConfiguration, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watched_files, "CHECK_INTERVAL_S", 0.001)
+    monkeypatch.setattr(certificates, "CHECK_INTERVAL_S", 0.001)
     path = configuration.tls_certificate
     peer = PeerCertificate(
         NodeConfiguration(peer_certificate=path, peer_key=path, peer_authority=str(tmp_path / "ca.pem"))

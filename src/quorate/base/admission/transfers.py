@@ -10,6 +10,14 @@ from quorate.base.limits import KIB
 from quorate.base.node_ports import Ports
 from quorate.base.steps import Wait
 
+BYTES_PER_MS: Final = 512 * KIB
+"""Estimates the cost of encrypting and sending a block, which happens outside of its step."""
+STEP_COUNTED_MAX_MS: Final = 10.0
+"""A step that seems longer was interrupted, or has moved one very large record."""
+REST_MIN_MS: Final = 1.0
+"""Timers are no finer than this, so shorter rests are added up."""
+DISK_REST_MS: Final = 20.0
+
 
 class Transfers:
     """The callers bound the queue: each has a limit on the blocks that it works on."""
@@ -54,23 +62,13 @@ class Transfers:
                 self._schedule()
 
 
-# Limits the share of a node's time that bootstrap and restore take.
-#
-# While the node serves clients, each step of a transfer is followed by a proportional rest. Steps are short, so a
-# request waits for at most one. The controller in `background` would not do: any transfer raises p99 enough to hold it
-# at its floor.
-
-BYTES_PER_MS: Final = 512 * KIB
-"""Estimates the cost of encrypting and sending a block, which happens outside of its step."""
-STEP_COUNTED_MAX_MS: Final = 10.0
-"""A step that seems longer was interrupted, or has moved one very large record."""
-REST_MIN_MS: Final = 1.0
-"""Timers are no finer than this, so shorter rests are added up."""
-DISK_REST_MS: Final = 20.0
-
-
 class TransferShare:
-    """Tracks how much rest one node owes its clients."""
+    """Limits the share of a node's time that bootstrap and restore take.
+
+    While the node serves clients, each step of a transfer is followed by a proportional rest. Steps are short, so a
+    request waits for at most one. The controller in `background` would not do: any transfer raises p99 enough to hold
+    it at its floor.
+    """
 
     def __init__(self) -> None:
         self.has_clients = False

@@ -51,9 +51,6 @@ def _readiness(address: str) -> str | None:
     return detail if is_ours and isinstance(detail, str) and detail.isprintable() else None
 
 
-# Sends a single GET request to a node's HTTP port.
-
-
 def http_get(address: str, path: str, timeout_s: float, bytes_max: int) -> bytes:
     """Return the first `bytes_max` bytes of the response, whatever its status. Return empty bytes if nothing
     answers."""

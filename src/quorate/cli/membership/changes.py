@@ -38,6 +38,7 @@ PLANS_MAX = 20
 """How often the command plans again because the ring has changed before the commit."""
 
 CHANGE_SEEN_WITHIN_S = 3.0
+FLOWS_SHOWN_MAX = 20
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -298,11 +299,6 @@ def _look_on(
 
 def _show(plan: dict[str, Any], change: dict[str, Any], as_json: bool) -> None:
     show_document(plan, as_json, lambda plan: print_plan(plan, summary_text(change, plan)))
-
-
-# A plan as tables: each node's share and data before and after, the transfers between nodes, and their cost.
-
-FLOWS_SHOWN_MAX = 20
 
 
 def print_plan(plan: dict[str, Any], what: str) -> None:

@@ -68,7 +68,7 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
 
     confirmed: RingRank
     """The newest ring that the node has stored durably. It will never use an older one again, even after a restart."""
-    filled: RingRank
+    bootstrapped: RingRank
     """The ring that began the latest plan for which the node has finished bootstrapping, or (0, 0)."""
     leaving: bool
     """Unused and always false. The field keeps its place in the wire format."""

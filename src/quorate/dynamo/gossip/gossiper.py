@@ -57,7 +57,7 @@ class GossipRounds:
         self._on_time = on_time
         self._own = own
         self._software = software
-        self.filled: RingRank = NOT_BOOTSTRAPPED
+        self.bootstrapped: RingRank = NOT_BOOTSTRAPPED
         """The ring that began the latest plan for which this node has finished bootstrapping."""
         self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
         self.on_ring()
@@ -100,7 +100,7 @@ class GossipRounds:
         own = self._own
         return MemberFacts(
             confirmed=self._rings.position,
-            filled=self.filled,
+            bootstrapped=self.bootstrapped,
             leaving=False,
             peer_address=own.peer_address,
             client_address=own.client_address,

@@ -180,19 +180,16 @@ class AntiEntropy:
         self._due_ms = self._ports.clock.monotonic_ms() + delay_ms
 
 
-# Removes a damaged record that no replica can restore.
-#
-# An exchange normally replaces a damaged record. If the other replicas have since removed the key, its bytes would stay
-# and make this replica refuse reads of it for ever. They cannot be removed at once: this replica would answer "not
-# found" while the only good copy may be unreachable. So they are removed after a comparison with *every* other replica.
-#
-# Only exchanges that began after the damage was found count, because earlier trees still included the record.
-
-log = logging.getLogger(__name__)
-
-
 class Damage:
-    """Tracks, for each damaged record, the replicas that could not restore it."""
+    """Removes a damaged record that no replica can restore.
+
+    An exchange normally replaces a damaged record. If the other replicas have since removed the key, its bytes would
+    stay and make this replica refuse reads of it for ever. They cannot be removed at once: this replica would answer
+    "not found" while the only good copy may be unreachable. So they are removed after a comparison with *every* other
+    replica.
+
+    Only exchanges that began after the damage was found count, because earlier trees still included the record.
+    """
 
     def __init__(self, parts: Parts) -> None:
         self._ports = parts.ports

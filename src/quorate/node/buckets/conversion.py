@@ -78,7 +78,7 @@ class Conversion:
             self._rank = None
             return
         rank = (self._rings.chain.confirmed.forced, transition.began)
-        if rank not in (self._rank, self._plan_bootstrap.filled):
+        if rank not in (self._rank, self._plan_bootstrap.bootstrapped):
             self._rank = rank
             run(self._walk(bucket, rank), lambda _: None)
 

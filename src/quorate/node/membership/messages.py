@@ -23,14 +23,14 @@ from quorate.node.membership.paxos.protocol import RingValue
 class StandingReply(PeerMessage, frozen=True, tag=43):
     """The sender's progress in the current plan.
 
-    `confirmed` is the rank of the newest ring that it has stored. `filled` is the rank of the ring that began the
+    `confirmed` is the rank of the newest ring that it has stored. `bootstrapped` is the rank of the ring that began the
     latest plan for which it has bootstrapped, or (0, 0). With an `id` of 0, this is an unrequested report to the member
     that drives the plan.
     """
 
     id: Count
     confirmed: tuple[Count, Count]
-    filled: tuple[Count, Count]
+    bootstrapped: tuple[Count, Count]
 
 
 class StandingAsk(PeerMessage, frozen=True, tag=42):

@@ -187,6 +187,6 @@ class RingService:
             self._ports.scheduler.call_later(LINGER_MAX_MS, self._set_members)
 
     def _on_bootstrapped(self, rank: tuple[int, int]) -> None:
-        self.gossip.filled = rank
+        self.gossip.bootstrapped = rank
         self.gossip.on_ring()
         self._plan_driver.report()

@@ -30,6 +30,7 @@ from quorate.server.settings.reloading import Reloading
 EXPIRES_SOON_S: Final = 7 * 86_400
 """The node warns about a certificate that expires within this time."""
 _WARNING_INTERVAL_S: Final = 86_400
+CHECK_INTERVAL_S: Final = 5.0
 
 log = logging.getLogger("quorate.server")
 
@@ -268,16 +269,12 @@ class PeerCertificate:
                 self.reload()
 
 
-# Polls certificate files for changes.
-#
-# A change is reported only once the files have been stable for an interval, because a certificate and its key are
-# replaced separately. inotify would miss changes on network file systems, and of Kubernetes secrets.
-
-CHECK_INTERVAL_S: Final = 5.0
-
-
 class WatchedFiles:
-    """Watches files for changes. Create it just before the files are first read. Empty names are ignored."""
+    """Polls certificate files for changes. Create it just before the files are first read. Empty names are ignored.
+
+    A change is reported only once the files have been stable for an interval, because a certificate and its key are
+    replaced separately. inotify would miss changes on network file systems, and of Kubernetes secrets.
+    """
 
     def __init__(self, *names: str) -> None:
         self._paths = [Path(name) for name in names if name]

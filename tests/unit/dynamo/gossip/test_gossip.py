@@ -61,7 +61,7 @@ def test_equal_tables_end_with_the_syn() -> None:
 def test_what_is_announced_again_is_no_change() -> None:
     gossip = node(1, PAIR)
     assert not gossip.announce(gossip.own.facts)
-    assert gossip.announce(replace(gossip.own.facts, filled=(0, 4)))
+    assert gossip.announce(replace(gossip.own.facts, bootstrapped=(0, 4)))
     assert (gossip.own.generation, gossip.own.sequence) == (1_000, 1)
 
 
@@ -201,13 +201,13 @@ def test_generations_rise_whatever_the_clock_says(previous: int, wall_ms: int, g
 def test_a_wiped_node_with_its_clock_back_goes_above_its_earlier_incarnation() -> None:
     cluster = GossipCluster(3)
     old = cluster.nodes[1]
-    old.announce(replace(old.own.facts, filled=(0, 9)))
+    old.announce(replace(old.own.facts, bootstrapped=(0, 9)))
     cluster.rounds_until_agreed()
     fresh = cluster.nodes[1] = node(1, cluster.rings[RING], next_generation(0, wall_ms=5))
     cluster.rounds_until_agreed()
     assert fresh.own.generation == 1_001
     state = cluster.nodes[2].state(1)
-    assert state is not None and state.facts.filled == (0, 0), "nobody believes the earlier incarnation any more"
+    assert state is not None and state.facts.bootstrapped == (0, 0), "nobody believes the earlier incarnation any more"
 
 
 def test_who_hears_an_earlier_incarnation_answers_with_the_present_one_at_once() -> None:

@@ -99,7 +99,7 @@ def entered() -> MembershipCluster:
 
 def said_filled(cluster: MembershipCluster, listener: int) -> bool:
     facts = cluster.nodes[listener].ring_service.gossip.facts_of(4)
-    return facts is not None and facts.filled[1] == 3
+    return facts is not None and facts.bootstrapped[1] == 3
 
 
 @pytest.mark.extended
@@ -181,7 +181,7 @@ def test_who_was_filled_for_one_plan_is_filled_again_for_the_next() -> None:
 
 
 def filled_for(cluster: MembershipCluster, version: int) -> bool:
-    return any(node.ring_service.plan_bootstrap.filled[1] == version for node in cluster.nodes.values())
+    return any(node.ring_service.plan_bootstrap.bootstrapped[1] == version for node in cluster.nodes.values())
 
 
 @pytest.mark.extended

@@ -23,6 +23,9 @@ _SCANS = {b"hash": (b"HSCAN", b"HSET"), b"set": (b"SSCAN", b"SADD"), b"zset": (b
 _WORDS_OF_MEMBER = {b"HSET": 2, b"SADD": 1, b"ZADD": 2, b"RPUSH": 1}
 _COLLECTIONS = (*_SCANS, b"list", b"stream")
 _COLLECTION_TYPES = b"application/vnd.quorate."
+_LENGTHS = {b"hash": b"HLEN", b"set": b"SCARD", b"zset": b"ZCARD", b"list": b"LLEN", b"stream": b"XLEN"}
+_SAMPLES = b"10000"
+"""MEMORY USAGE measures this many elements and estimates the rest. Measuring all could block Redis for long."""
 
 
 class Content(NamedTuple):
@@ -173,13 +176,6 @@ def digest(content: Content) -> int:
     return total
 
 
-# Measure keys in Redis before they are read, so that no request has a reply that Redis lacks the memory for.
-
-_LENGTHS = {b"hash": b"HLEN", b"set": b"SCARD", b"zset": b"ZCARD", b"list": b"LLEN", b"stream": b"XLEN"}
-_SAMPLES = b"10000"
-"""MEMORY USAGE measures this many elements and estimates the rest. Measuring all could block Redis for long."""
-
-
 class Plan(NamedTuple):
     """How to read one key from Redis within its memory limits."""
 
@@ -197,7 +193,10 @@ def first_count(kind: Any) -> int:
 
 
 def plans(server: Server, kinds: dict[bytes, Any], room: Room) -> dict[bytes, Plan]:
-    """Measure the keys in `kinds`, which maps them to their types, and return a plan for reading each."""
+    """Measure the keys in `kinds`, which maps them to their types, and return a plan for reading each.
+
+    The plans ensure that no request has a reply that Redis lacks the memory for.
+    """
     questions = {key: _questions(kind, key) for key, kind in kinds.items()}
     replies = iter(list(server.each(command for commands in questions.values() for command in commands)))
     return {key: _plan(kinds[key], [next(replies) for _ in commands], room) for key, commands in questions.items()}

@@ -97,15 +97,15 @@ class Waiting(msgspec.Struct, frozen=True):
 def may_advance(
     placements: JointPlacements,
     confirmed: Mapping[int, int],
-    filled: Mapping[int, int],
+    bootstrapped: Mapping[int, int],
     quorums: Sequence[Quorum],
     down: Collection[int] = (),
 ) -> Waiting | None:
     """Return what the next stage is waiting for, or None if it may be decided now.
 
-    `confirmed` is the ring version that each member has stored. `filled` is the `Transition.began` of the latest plan
-    for which each has bootstrapped. Both only grow, so outdated values err on the safe side. `quorums` are those of all
-    buckets. `down` are the members that this node cannot reach.
+    `confirmed` is the ring version that each member has stored. `bootstrapped` is the `Transition.began` of the latest
+    plan for which each has bootstrapped. Both only grow, so outdated values err on the safe side. `quorums` are those
+    of all buckets. `down` are the members that this node cannot reach.
     """
     transition = placements.transition
     assert transition is not None, "a steady ring has no next stage"
@@ -117,7 +117,7 @@ def may_advance(
         return Waiting("connection", tuple(away), len(away), 0) if away else None
     if transition.stage == Stage.READ_NEW:
         return _unconfirmed(placements, confirmed, [quorum for quorum in quorums if quorum.before.overlaps])
-    whole = [number for number, began in filled.items() if began == transition.began]
+    whole = [number for number, began in bootstrapped.items() if began == transition.began]
     spared = [number for number in down if number not in transition.joining]
     unfilled: dict[int, bool] = {}
     partitions = 0
@@ -159,10 +159,10 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
         living = [number for number in pair[0] if number not in transition.stopped]
         away = [number for number in living if number in down]
         sources = max(sources_needed(pair[0], living, quorum) for quorum in concerned)
-        filled = transition.stage == Stage.READ_NEW
-        if (not filled and len(living) - len(away) < sources) or len(away) > _readers_max(concerned):
+        bootstrapped = transition.stage == Stage.READ_NEW
+        if (not bootstrapped and len(living) - len(away) < sources) or len(away) > _readers_max(concerned):
             needed.update(dict.fromkeys(away, True))
-        if not filled:
+        if not bootstrapped:
             whole = [number for number in pair[1] if number not in down]
             needed.update(dict.fromkeys(_awaited(placements, pair, whole, spared, concerned), True))
     return sorted(needed)

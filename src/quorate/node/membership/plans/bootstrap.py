@@ -76,11 +76,11 @@ class PlanBootstrap:
         self._noted = False
         """True once the completion is recorded, or is being recorded."""
         self._began_records = self._began_bytes = 0
-        self.filled = self._load()
+        self.bootstrapped = self._load()
 
     def start(self) -> None:
-        if self.filled != NOT_BOOTSTRAPPED:
-            self._on_bootstrapped(self.filled)
+        if self.bootstrapped != NOT_BOOTSTRAPPED:
+            self._on_bootstrapped(self.bootstrapped)
         self.on_ring()
         self._tick()
 
@@ -117,7 +117,7 @@ class PlanBootstrap:
             self.waiting, self.total, self.urgent, self._concerned = {}, 0, False, False
             return
         rank = (self._rings.chain.confirmed.forced, transition.began)
-        if rank in (self._rank, self.filled):
+        if rank in (self._rank, self.bootstrapped):
             return
         self._rank, self._noted = rank, False
         self.waiting = {part: {} for part in self._parts()}
@@ -229,7 +229,7 @@ class PlanBootstrap:
 
         def synced(error: StorageError | None) -> None:
             if error is None:
-                self.filled = rank
+                self.bootstrapped = rank
                 self._on_bootstrapped(rank)
 
         try:

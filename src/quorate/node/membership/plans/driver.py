@@ -46,7 +46,7 @@ LOOK_SOON_MS: Final = 1.0
 UNASKED: Final = 0
 """The id of a `StandingReply` that is sent without a question."""
 BARRED: Final = (COUNT_MAX, 0)
-"""The value of `StandingReply.filled` that vetoes the next stage. No ring has this rank, so it also reads as "not
+"""The value of `StandingReply.bootstrapped` that vetoes the next stage. No ring has this rank, so it also reads as "not
 finished"."""
 RANK_DELAY_MS: Final = 2_000.0
 STANDING_TIMEOUT_MS: Final = 1_000
@@ -143,20 +143,22 @@ class PlanDriver:
 
     def _on_ask(self, member: int, message: StandingAsk, age_ms: float) -> None:
         standing = self._standing(message.id)
-        self._ports.transport.send(member, replace(standing, filled=BARRED) if self._emptied.bars_plan() else standing)
+        if self._emptied.bars_plan():
+            standing = replace(standing, bootstrapped=BARRED)
+        self._ports.transport.send(member, standing)
 
     def _standing(self, number: int) -> StandingReply:
         serves = self._view.serves
         confirmed = self._rings.chain.confirmed.position if serves else (0, 0)
-        filled = self._plan_bootstrap.filled if serves else (0, 0)
-        return StandingReply(number, confirmed, filled)
+        bootstrapped = self._plan_bootstrap.bootstrapped if serves else (0, 0)
+        return StandingReply(number, confirmed, bootstrapped)
 
     def _judge(self, answers: dict[int, Any]) -> Waiting | None:
         """Return what the next stage is waiting for. Members' direct `answers` take precedence over gossip and
         reports."""
         forced = self._rings.chain.confirmed.forced
         confirmed: dict[int, int] = {}
-        filled: dict[int, int] = {}
+        bootstrapped: dict[int, int] = {}
         for member in self._view.ring.members:
             number = member.number
             told = [answers.get(number)]
@@ -165,13 +167,13 @@ class PlanDriver:
             for standing in told:
                 if standing is not None and standing.confirmed[0] == forced:
                     confirmed[number] = max(confirmed.get(number, 0), standing.confirmed[1])
-                if standing is not None and standing.filled[0] == forced:
-                    filled[number] = max(filled.get(number, 0), standing.filled[1])
+                if standing is not None and standing.bootstrapped[0] == forced:
+                    bootstrapped[number] = max(bootstrapped.get(number, 0), standing.bootstrapped[1])
         down = self._peers.unusable()
         joint, quorums = self._view.joint, self._view.quorums
-        waiting = may_advance(joint, confirmed, filled, quorums, down)
+        waiting = may_advance(joint, confirmed, bootstrapped, quorums, down)
         if waiting is None and self._view.converting is not None and joint.transition is not None:
-            walking = tuple(number for number in self._view.names if filled.get(number) != joint.transition.began)
+            walking = tuple(number for number in self._view.names if bootstrapped.get(number) != joint.transition.began)
             if walking:
                 return Waiting("bootstrap", walking, len(walking), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
@@ -265,7 +267,7 @@ class PlanDriver:
 
     def _asked(self, answers: Answers) -> None:
         transition = self._view.ring.transition
-        barring = [number for number, answer in answers.items() if answer.filled == BARRED]
+        barring = [number for number, answer in answers.items() if answer.bootstrapped == BARRED]
         barring += [self._ports.number] * self._emptied.bars_plan()
         self._barring = tuple(sorted(set(barring) - set(self._view.ring.stopped)))
         if transition is None or self._barring or self._judge(answers) is not None:

@@ -95,7 +95,7 @@ class Progress:
         return {
             "name": member.name,
             "confirmed": facts.confirmed[1] if facts is not None else None,
-            "filled": (facts is not None and facts.filled[1] == began) if needs else None,
+            "filled": (facts is not None and facts.bootstrapped[1] == began) if needs else None,
             **{
                 field: own.get(field, 0)
                 for field in ("partitions", "partitions_left", "received_records", "received_bytes", "bytes_per_s")
