@@ -76,7 +76,7 @@ def test_a_forced_ring_goes_on_without_those_that_are_lost() -> None:
     assert forced.transition.stopped == [3, 4, 5]
     assert voters(forced) == (1, 2)
     lists = JointPlacements(ring)
-    orphaned = sum(not set(lists.of(partition, 3).replicas) & {1, 2} for partition in range(16))
+    orphaned = sum(not set(lists.of(partition, 3).read_replicas) & {1, 2} for partition in range(16))
     assert orphaned and warnings == [
         f"in buckets with n=3, all that is in {orphaned} partitions is lost with n3, n4, n5"
     ]
