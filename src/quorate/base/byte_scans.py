@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 DIGITS_MAX: Final = 18
-"""Any number with so many digits fits into a machine integer."""
+"""Any number with at most this many digits fits into a 64-bit integer."""
 _ZERO: Final = 0x30
 
 

@@ -59,7 +59,7 @@ class OutcomeUnknown(QuorateError):
     def __init__(self, *details: object) -> None:
         super().__init__(*details)
         self.repeat: Callable[[float | None], Any] | None = None
-        """Set by the clients."""
+        """The callback behind `retry`. The Python clients set it if the write is safe to repeat."""
 
     def retry(self, timeout_ms: float | None = None) -> Any:
         """Repeat the put or delete that raised this. If the first attempt was done as well, both count as one write.

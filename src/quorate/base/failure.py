@@ -15,7 +15,7 @@ FailureKind = Literal["caller", "wrong type", "unavailable", "overloaded", "unkn
 
 
 class Code(Enum):
-    """The failures that code acts on. Nodes send only a message, so each value is that message, and must not change."""
+    """The failures that callers branch on. Nodes send only the message text, so these values must never change."""
 
     BUCKET_REPLACED = "the bucket has just been deleted or replaced"
     KEY_CHANGED = "the key has changed while the command ran; repeat the command"
@@ -42,7 +42,7 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     """Names of the replicas that did not answer."""
     retry_after_ms: Count = 0
     taken: Annotated[tuple[Body, ...], Meta(max_length=2 * CHANGES_MAX)] = ()
-    """What a pop or GETDEL may have removed. Only the client's node sets it (`node.leases.origin_nodes`)."""
+    """The data that a pop or GETDEL with an unknown outcome may have removed (`node.leases.origin_nodes`)."""
 
     @property
     def code(self) -> Code | None:

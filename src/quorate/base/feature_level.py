@@ -26,4 +26,4 @@ UPGRADE_ADVICE: Final = (
     "Stop all nodes, then start them with Quorate 0.11 or later. Or upgrade them to 0.10 first, and run `quorate level "
     "raise`"
 )
-"""The error's advice for a cluster below that level."""
+"""The advice in the error for a cluster below `FEATURE_LEVEL_MIN`."""

@@ -34,15 +34,15 @@ _COLON: Final = 0x3A
 _OPENING_BRACE: Final = 0x7B
 _DELETE: Final = 0x7F
 BUCKET_SUFFIX_BYTES: Final = 9
-"""A zero byte, which no name contains, and the id of a bucket epoch."""
+"""The size of a stored bucket name's suffix: a zero byte, which no name contains, and the epoch (`stored_bucket`)."""
 _KEY_HASH_MASK: Final = 0xFFFF_FFFF
 _crc: Final = crc_hqx
 _hash: Final = xxh3_64_intdigest
-"""Compiled code calls a `Final` alias without looking it up."""
+"""`Final` aliases, which mypyc-compiled code need not look up on each call."""
 
 
 def stored_bucket(name: bytes, bucket_epoch: int) -> bytes:
-    """The name under which one epoch of a bucket appears in storage keys and in requests between nodes."""
+    """A bucket's name in storage keys and between nodes. Deleting or replacing a bucket gives it a new *epoch*."""
     return name + bucket_epoch.to_bytes(BUCKET_SUFFIX_BYTES, "big") if bucket_epoch else name
 
 
@@ -51,7 +51,7 @@ def _has_suffix(stored: bytes) -> bool:
 
 
 def bucket_name(stored: bytes) -> bytes:
-    """The bucket's name without its epoch."""
+    """The bucket's name as clients use it: `stored` without the suffix that `stored_bucket` adds."""
     return stored[:-BUCKET_SUFFIX_BYTES] if _has_suffix(stored) else stored
 
 
@@ -60,7 +60,7 @@ def bucket_epoch_of(stored: bytes) -> int:
 
 
 def bucket_prefixes(partition: int, name: bytes) -> list[bytes]:
-    """The prefixes of a bucket's storage keys in `partition`: first for epoch 0, then for all later epochs."""
+    """The prefixes of a bucket's storage keys in `partition`: without the suffix of `stored_bucket`, and with any."""
     return [storage_key(partition, name, b""), storage_key(partition, stored_bucket(name, 1), b"")[:-8]]
 
 
@@ -76,7 +76,7 @@ def split_name(name: bytes) -> tuple[bytes, bytes]:
 
 
 def canonical_name(bucket: bytes, key: bytes) -> bytes:
-    """The RESP name of (bucket, key): the inverse of `split_name`. All bucket epochs have the same names."""
+    """The RESP name of (bucket, key): the inverse of `split_name`. It drops the suffix of `stored_bucket`."""
     bucket = bucket_name(bucket)
     if bucket != DEFAULT_BUCKET:
         return bucket + b":" + key
@@ -106,7 +106,7 @@ def slot_of_name(name: bytes) -> int:
 
 
 def slot_of_tag(bucket: bytes, prefix: bytes) -> int | None:
-    """The slot of all keys of a bucket that begin with `prefix`; None if they have several, since it has no `{tag}`."""
+    """The slot of all keys of a bucket that begin with `prefix`. None if `prefix` has no `{tag}`, so slots vary."""
     name = canonical_name(bucket, prefix)
     opening = name.find(b"{")
     return slot_of_name(name) if opening >= 0 and name.find(b"}", opening + 1) > opening + 1 else None
@@ -145,14 +145,13 @@ def split_storage_key(stored: bytes) -> tuple[int, bytes, bytes]:
 
 
 def is_storage_key(stored: bytes, partitions: int) -> bool:
-    """True if `stored` is a well-formed storage key. It is not checked against its partition, since a misplaced key is
-    harmless."""
+    """True if `stored` is a well-formed storage key. A key in the wrong partition is harmless, and passes."""
     return len(stored) > 3 and 0 < stored[2] <= len(stored) - 3 and stored[0] << 8 | stored[1] < partitions
 
 
 def key_hash(stored: bytes) -> int:
-    """A non-zero hash of a storage key's bucket and key, with the bucket epoch above its 32 bits. A context carries it,
-    so that a put with another key's context can be refused."""
+    """A non-zero 32-bit hash of a storage key's bucket and key. The higher bits hold the epoch (`stored_bucket`). A
+    context carries it, so that a put with another key's context can be refused."""
     end = 3 + stored[2] if len(stored) > 2 else 0
     if not 3 + BUCKET_SUFFIX_BYTES < end <= len(stored) or stored[end - BUCKET_SUFFIX_BYTES]:
         return _hash(stored[2:]) & _KEY_HASH_MASK or 1
@@ -162,12 +161,12 @@ def key_hash(stored: bytes) -> int:
 
 
 def is_same_key(one: int, other: int) -> bool:
-    """True if two results of `key_hash` are of one key, in any bucket epochs."""
+    """True if two results of `key_hash` name the same key, even if its bucket was deleted or replaced in between."""
     return one & _KEY_HASH_MASK == other & _KEY_HASH_MASK
 
 
 def is_same_bucket_epoch(one: int, other: int) -> bool:
-    """True if two results of `key_hash` for one key are of one bucket epoch."""
+    """True if the bucket was not deleted or replaced between two results of `key_hash` for one key."""
     return one >> 32 == other >> 32
 
 

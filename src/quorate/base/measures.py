@@ -76,16 +76,14 @@ def quantile_ms(counts: Sequence[int], quantile: float) -> float | None:
 
 
 class RecentLatencies:
-    """The quantiles of a histogram over the last one or two `WINDOW_MS`, or since the previous call if that is longer
-    ago."""
+    """A histogram's quantiles over the last one or two `WINDOW_MS`, or since the previous call if that is longer."""
 
     def __init__(self, histogram: LatencyHistogram, now_ms: float) -> None:
         self._histogram = histogram
         self._older = self._newer = (now_ms, [0] * BUCKETS)
 
     def describe(self, now_ms: float) -> dict[str, float | None]:
-        """Returns `p50`, `p99` and `p999` in milliseconds (None without requests), their `count`, and the period
-        `window_s`."""
+        """`p50`, `p99` and `p999` in milliseconds (None without requests), their `count`, and the period `window_s`."""
         if now_ms - self._newer[0] >= WINDOW_MS:
             self._older, self._newer = self._newer, (now_ms, self._histogram.counts.copy())
         since_ms, before = self._older

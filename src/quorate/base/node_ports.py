@@ -1,5 +1,4 @@
-"""Bundles a node's number, its options and its ports. The simulator passes virtual ports, and runs the node
-unchanged."""
+"""Bundles a node's number, its options, and its *ports*: the interfaces to clock, network and disk (`ports`)."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from quorate.base.ranges import COUNT_MAX, FLOAT_MAX
 Number = int | Decimal
 NUMBER_BYTES_MAX: Final = 256
 _SMALL: Final = 1 << 60
-"""Compiled code compares integers below this without calls."""
+"""Integers below this fit a machine word, so mypyc-compiled code compares them quickly."""
 _ZERO: Final = 0x30
 
 
@@ -54,7 +54,7 @@ def _decimal_total(numbers: Sequence[int | float | Decimal]) -> Decimal:
 
 
 def amount_of(number: Number) -> int | float:
-    """Convert `number` to the type in which an element stores it."""
+    """Convert `number` to the type in which a counter stores it: a 64-bit integer if possible, otherwise a float."""
     return number if isinstance(number, int) and -COUNT_MAX - 1 <= number <= COUNT_MAX else float(number)
 
 

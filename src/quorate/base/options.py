@@ -11,21 +11,20 @@ class NodeOptions(msgspec.Struct, frozen=True):
     value_bytes_max: int = limits.VALUE_BYTES_MAX_DEFAULT
     clock_skew_max_ms: int = limits.CLOCK_SKEW_MAX_MS
     clock_check_interval_ms: int = 0
-    """How often the clock is compared with those of the peers. 0: never, as in the simulator, which checks that no
-    write is lost even if a wrong clock goes unnoticed."""
+    """How often the clock is compared with the peers'. 0: never, so the simulator can test unnoticed clock errors."""
     request_timeout_ms: int = limits.REQUEST_TIMEOUT_DEFAULT_MS
     in_flight_requests_max: int = limits.IN_FLIGHT_REQUESTS_MAX
     in_flight_bytes_max: int = limits.IN_FLIGHT_BYTES_MAX
     clients_held_bytes_max: int = limits.CLIENTS_HELD_BYTES_MAX
     whole_record_bytes_max: int = 512
-    """For a larger record of a collection, replicas get only the changed bytes."""
+    """If a collection's record is larger than this, a write sends replicas only the changed bytes."""
     batch_requests_min: int = 2
     """Gets or puts are sent in batches if one iteration of the event loop has at least this many."""
     page_fanout: int = limits.PAGE_FANOUT
     """The average number of rows in a page of a large collection; 0: collections are not paged."""
     record_cache_bytes: int = 64 * limits.MIB
     disk_free_fraction_min: float = 0.02
-    """Below this share of free disk the node stops accepting writes, and says so."""
+    """If less than this fraction of the disk is free, the node stops accepting writes."""
     retry_ms: float = 100.0
     """A replica that has not answered after this time counts as slow, and another node is asked."""
     hints_bytes_max: int = limits.HINTS_BYTES_MAX
@@ -38,13 +37,12 @@ class NodeOptions(msgspec.Struct, frozen=True):
     anti_entropy_interval_ms: int = limits.ANTI_ENTROPY_INTERVAL_MS
     """How often this node compares with a peer when nothing differs; 0: only when it is told to (`quorate repair`)."""
     transfer_percent: int = limits.TRANSFER_PERCENT_DEFAULT
-    """The share of its time that a node with clients gives to transfers."""
+    """The share of its time that a node gives to bootstrap and restore while it serves clients."""
     sweep_interval_ms: int = 0
     """How often all records are checked for damage and old tombstones. 0 means eight times in `grace_ms`."""
     accept_partial_transactions: bool = False
-    """If an operator has removed this node by force, still hand over all its registers
-    (`node.transactions.withheld`)."""
+    """After a forced removal, hand over even keys that may hold half a transaction (`node.transactions.withheld`)."""
     sync_transactions: bool = True
-    """Sync the steps of transactions that use several keys, whatever the `durability` of their buckets."""
+    """Whether multi-key transactions fsync each step, whatever the `durability` of their buckets."""
     collect_quiet_ms: int = limits.COLLECT_QUIET_MS
-    """The wait between confirming a tombstone and removing it (`node.tombstones.rules`)."""
+    """The wait between all replicas confirming a tombstone and its removal (`node.tombstones.rules`)."""

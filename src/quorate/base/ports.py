@@ -78,8 +78,7 @@ class PeerHandler(Protocol):
         ...
 
     def ask(self, member: int, answered: Callable[[bool], None]) -> None:
-        """Test whether `member` responds on its current connection. Calls `answered` once, with False if the connection
-        ends."""
+        """Test whether `member` responds on its current connection. Calls `answered` once: False if it disconnects."""
         ...
 
     def on_displaced(self, reason: str) -> None:
@@ -97,8 +96,7 @@ class PeerHandler(Protocol):
         ...
 
     def on_candidacy(self, message: Any, answer: Callable[[Any], None]) -> None:
-        """Handle the `Candidacy` of a node that holds the cluster secret and asks to join. Call `answer` immediately or
-        never."""
+        """Handle a request to join from a node that holds the cluster secret. Call `answer` immediately or never."""
         ...
 
     def on_removed(self, reason: str) -> None:
@@ -123,8 +121,7 @@ class Transport(Protocol):
     def connected(self, member: int) -> bool: ...
 
     def heard_ms(self, member: int) -> float:
-        """Return the monotonic time at which bytes last arrived from `member`, or minus infinity if it is not
-        connected."""
+        """The monotonic time at which bytes last arrived from `member`, or minus infinity if it is not connected."""
         ...
 
     def exchanged(self, member: int) -> tuple[int, int]:
@@ -155,7 +152,7 @@ class Space(IntEnum):
 
 
 class Witness(IntEnum):
-    """Whether a reopened store is the latest state, judging by a note that survives a process but not a reboot."""
+    """Whether a reopened store is the latest state or an old copy. The evidence is a note that a reboot erases."""
 
     AGREES = 0
     """The store is as the node's last process left it."""
@@ -186,8 +183,7 @@ class Pin(Protocol):
     """A snapshot of `Space.DATA`. It holds on to memory and files until it is closed."""
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs with start ≤ key < end, in key order. Starting another scan ends this one. May raise
-        `StorageError`."""
+        """Yield the pairs with start ≤ key < end, in order. Another scan ends this one. May raise `StorageError`."""
         ...
 
     def close(self) -> None: ...
@@ -206,8 +202,7 @@ class Engine(Protocol):
     def get(self, space: Space, key: bytes) -> bytes | None: ...
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
-        """Return the value of each key, or None. This is cheaper than separate gets, especially for neighbouring
-        keys."""
+        """Return the value of each key, or None. It is cheaper than separate gets, especially for neighbouring keys."""
         ...
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:

@@ -27,10 +27,9 @@ from quorate.base.limits import (
 COUNT_MAX: Final = 2**63 - 1
 FLOAT_MAX: Final = float.fromhex("0x1.fffffffffffffp+1023")
 CLOCKS_APART_MAX_MS: Final = 100 * 366 * 86_400_000
-"""The largest believable difference between two clocks. Without it, one message could exhaust a time that only
-grows."""
+"""The largest believable clock difference. Without it, one message could push a logical clock to its maximum."""
 NUMBER_MAX: Final = 2**16 - 1
-"""The largest member number. Actors and hints store it in two bytes."""
+"""The largest member number. Version vectors and hints store it in two bytes."""
 STORED_BUCKET_BYTES_MAX: Final = BUCKET_NAME_BYTES_MAX + BUCKET_SUFFIX_BYTES
 STORAGE_KEY_BYTES_MAX: Final = 3 + STORED_BUCKET_BYTES_MAX + KEY_BYTES_MAX
 
@@ -72,4 +71,4 @@ Text = Annotated[str, Meta(max_length=MEMBER_TEXT_CHARACTERS_MAX)]
 Reason = Annotated[str, Meta(max_length=64 * KIB)]
 """A message for people."""
 Body = Annotated[bytes, Meta(min_length=0)]
-"""A whole record, or another document that is checked for itself. Only the size of a frame limits it."""
+"""An encoded record, or another document with its own validation. Only the size of a frame limits it."""

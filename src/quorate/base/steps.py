@@ -27,7 +27,7 @@ class Wait(Generic[T]):
         self.start = start
 
     def __class_getitem__(cls, item: object) -> type:
-        """`Wait[T](…)` would otherwise take ten times as long as `Wait(…)`."""
+        """Skip the generic alias, which would make `Wait[T](…)` ten times as slow as `Wait(…)`."""
         return cls
 
     def __await__(self) -> Generator[Wait[T], T, T]:
@@ -76,7 +76,7 @@ def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], None]) -> None:
 
 
 def finished(work: Divided[T]) -> T:
-    """The result of `work`, without pauses."""
+    """Run `work` to its end without letting other requests run, and return its result."""
     try:
         while True:
             next(work)

@@ -22,7 +22,7 @@ LARGE_PUT_BYTES: Final = 16_384
 
 
 class KeyUse:
-    """Estimates for one key."""
+    """The estimated reads and writes of one key, and the number of samples behind them."""
 
     def __init__(self) -> None:
         self.reads = 0
@@ -36,7 +36,7 @@ class Traffic:
     def __init__(self, now_ms: float) -> None:
         self.countdown = 1
         self.grown: dict[tuple[int, bytes, bytes], int] = {}
-        """(partition, stored bucket, key) → the bytes that were written to it. The reader empties it."""
+        """The keys that may have become large: (partition, bucket, key) → bytes written (`node.reports.large_keys`)."""
         self._distance = 1
         # The state of a private random generator, so that sampling does not consume the simulator's random numbers.
         self._random = 1
@@ -66,7 +66,7 @@ class Traffic:
         self.countdown = 1 + self._random % (2 * self._distance - 1)
 
     def note_write(self, partition: int, bucket: bytes, key: bytes, size_bytes: int, changes_elements: bool) -> None:
-        """Remember a large write, or a change of a collection. Small changes cannot take all the room."""
+        """Add a large write or a collection's change to `grown`. Half of its room is reserved for large writes."""
         is_large = size_bytes >= LARGE_PUT_BYTES
         if (is_large or changes_elements) and len(self.grown) < (2 * GROWN_MAX if is_large else GROWN_MAX):
             self.grown[(partition, bucket, key)] = size_bytes

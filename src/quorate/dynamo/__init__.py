@@ -1,4 +1,4 @@
-"""Amazon's Dynamo (DeCandia et al., SOSP 2007), and nothing else. Read `node` first: it assembles all of this.
+"""Amazon's Dynamo (DeCandia et al., SOSP 2007). Read the module `dynamo.node` first: it assembles these folders.
 
 | section of the paper | folder |
 |---|---|
@@ -7,7 +7,8 @@
 | §4.5 execution of get and put, §4.6 sloppy quorums | `quorum` |
 | §4.6 hinted handoff | `hints` |
 | §4.7 replica synchronisation with Merkle trees, §4.9 bootstrap | `repair` |
-| §4.8 membership and failure detection | `gossip` |
+| §4.8 membership and failure detection | `gossip`, which spreads ring changes; `node.membership` decides them |
 
-This package imports only `base`, `storage` and `net`. The package `node` adds everything else by extending its classes.
+This package imports only `base`, `storage` and `net`. The separate package `quorate.node` subclasses it to add what the
+paper lacks, such as collections and regions. Stored formats, messages and placements here carry a few fields for those.
 """

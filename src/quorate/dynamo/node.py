@@ -1,7 +1,7 @@
-"""The smallest complete Dynamo node: the paper's parts, on a ring that never changes.
+"""The smallest complete Dynamo node: the paper's parts, on a ring that never changes. It is for reading and for tests.
 
-It serves gets and puts of opaque values, keeps siblings, hands off hints, and repairs with Merkle trees. The server
-runs `node.node`, which assembles subclasses of the same parts.
+It serves gets and puts of opaque values, keeps siblings, hands off hints, and repairs with Merkle trees. Read
+`dynamo.quorum.coordinator` next. The server runs `quorate.node.node`, which assembles subclasses of the same parts.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from quorate.dynamo.versions.storage import Storage
 
 
 class Parts:
-    """A node builds these once, in this order."""
+    """Bundles the shared parts. A node builds each once, in the order of the arguments."""
 
     def __init__(
         self,

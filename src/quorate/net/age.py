@@ -19,19 +19,14 @@ DRIFT: Final = 0.001
 
 
 class FrameAge:
-    """Estimates the age of frames on one connection. Each connection starts afresh, so a peer's restart cannot mislead
-    it."""
+    """Estimates the age of frames on one connection. A new connection starts afresh, as the peer may have restarted."""
 
     def __init__(self) -> None:
         self._smallest_ms = inf
         self._received_ms = 0.0
 
     def of(self, sent_ms: float, received_ms: float) -> float:
-        """Return the age in milliseconds of a frame sent at `sent_ms` (the sender's clock) and received at
-        `received_ms` (ours).
-
-        `received_ms` must never decrease between calls.
-        """
+        """The age of a frame sent at `sent_ms` (the sender's clock) and received at `received_ms` (ours, monotonic)."""
         smallest_ms = self._smallest_ms + (received_ms - self._received_ms) * DRIFT
         difference_ms = received_ms - sent_ms
         if difference_ms < smallest_ms:  # noqa: PLR1730 - several times faster than min(), once a frame

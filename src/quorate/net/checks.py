@@ -46,6 +46,6 @@ class Checks:
             raise PeerError("a peer's time is more than a century ahead: set the clock of that node, or of this one")
 
     def member(self, number: int) -> None:
-        """Allows for members that have joined in a ring that this node has not received yet."""
+        """Check a member number, allowing for members of a newer ring than this node has."""
         if number > self._last_number() + MEMBERS_MAX:
             raise PeerError(f"a peer named member {number}, which this cluster cannot have")

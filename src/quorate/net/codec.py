@@ -33,7 +33,7 @@ PING: Final = encode_messages([])
 
 
 class Codec:
-    """Decodes and weighs the messages that are defined in `modules`: all subclasses of `PeerMessage` with a tag."""
+    """Decodes, and estimates the size of, the messages in `modules`: all subclasses of `PeerMessage` with a tag."""
 
     def __init__(self, *modules: ModuleType) -> None:
         found: list[Any] = [kind for module in modules for kind in vars(module).values() if _is_message(kind)]

@@ -40,8 +40,7 @@ class Dispatch:
         """The time that the current reply spent in transit, beyond the minimum (see `net.age`)."""
 
     def register(self, handlers: Mapping[type, Handler]) -> None:
-        """Set the handlers of these message types, and enable the checks that they declare. A type can have only one
-        handler."""
+        """Set the one handler of each of these message types, and enable the checks that the types declare."""
         assert self._handlers.keys().isdisjoint(handlers)
         self._handlers.update(handlers)
         for kind in handlers:

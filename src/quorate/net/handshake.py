@@ -105,16 +105,15 @@ class Identity(msgspec.Struct, frozen=True):
     wire_version: int = FEATURE_LEVEL_MAX
     """The highest feature level that the node's release supports."""
     wire_version_min: int = FEATURE_LEVEL_MIN
-    """The feature level of the node's cluster. Peers that do not support it are refused."""
+    """The feature level (`base.feature_level`) of the node's cluster. Peers that do not support it are refused."""
     incarnation: int = 0
-    """The incarnation of the node's store, or 0 if it has no store."""
+    """A number that changes when the node restarts or gets another store (`node.peers.incarnations`); 0: no store."""
     wall_ms: int = 0
     """The node's wall clock at the start of the handshake, or 0. It is used only to diagnose wrong clocks."""
     admits_lower_levels: bool = False
-    """True to admit a member that supports this feature level although its ring is below `FEATURE_LEVEL_MIN`.
+    """True to admit a member that supports this feature level although its own ring is below `FEATURE_LEVEL_MIN`.
 
-    That is safe if the cluster voted to raise its level, because the member has only missed that ring. It is not safe
-    if the cluster was migrated.
+    That is safe if the cluster voted to raise its level, and the member only missed that ring; not after a migration.
     """
 
 
@@ -211,7 +210,7 @@ class Handshake:
         self.peer_level = 0
         """The feature level of the peer's ring, once its hello has arrived. It means nothing for a candidate."""
         self.peer_incarnation = 0
-        """The incarnation in the peer's hello. It is authenticated once `peer` is set."""
+        """The peer's `Identity.incarnation`. It is authenticated once `peer` is set."""
         self.peer_wall_ms = 0
         self.peer_greeting = b""
         self._role = role
@@ -243,8 +242,7 @@ class Handshake:
     def start(self, channel: bytes = b"") -> bytes | None:
         """Return the first body to send, or None if the peer speaks first.
 
-        `channel` identifies the TLS connection. It differs between the two sides if a third party relays the
-        connection.
+        `channel` identifies the TLS connection. The two ends see different values if a third party relays it.
         """
         self._channel = channel
         return self._hello if self._role is Role.DIALER else None
@@ -342,8 +340,7 @@ class Handshake:
             )
 
     def _check_level(self, hello: Hello) -> None:
-        """Refuse a peer below `FEATURE_LEVEL_MIN`, which Quorate 0.10 can be. For a candidate, the supported level
-        counts."""
+        """Refuse a peer whose ring is below `FEATURE_LEVEL_MIN`. A candidate has no ring, so its release counts."""
         level = hello.wire_version if hello.number == CANDIDATE else hello.wire_version_min
         if level < FEATURE_LEVEL_MIN and not self._identity.admits_lower_levels:
             raise self._refused(
@@ -367,8 +364,7 @@ class Handshake:
             )
 
     def _check_identity(self, hello: Hello) -> Member:
-        """Return the member that `hello` claims to be, or refuse it. A removed dialer is refused later, after its
-        proof."""
+        """Return the member that `hello` claims to be, or refuse it. A removed dialer is refused after its proof."""
         ours = self._identity
         if hello.id == ours.id:
             raise self._refused(RefusalCode.SELF, f"the address leads back to {ours.name} itself: correct the address")
@@ -429,8 +425,7 @@ class Handshake:
         return hmac.digest(key, prover.value + self._transcript, "sha256")
 
     def _check_macs(self, macs: Sequence[bytes], prover: Role) -> None:
-        """Refuse the peer unless one of `macs` was made with a key that this side accepts. Use only that key from now
-        on."""
+        """Refuse the peer unless one of `macs` was made with an accepted key. From now on, use only that key."""
         for key in self._keys[::-1]:
             expected = self._mac(key, prover)
             if any(hmac.compare_digest(mac, expected) for mac in macs[:MACS_MAX]):

@@ -19,7 +19,7 @@ from quorate.net.checks import Checks
 LIGHT_BYTES: Final = 5 * KIB
 """Upper bound on the encoded size of a message's fixed part: its numbers, one key and the list header."""
 NO_PREVIOUS: Final = -1
-"""Stands for "no digest". A digest of 0 means that the record is absent."""
+"""A `previous_digest` that matches no record. The digest 0 cannot serve: it means that the record is absent."""
 
 assert KEY_BYTES_MAX + BUCKET_NAME_BYTES_MAX + 256 < LIGHT_BYTES
 
@@ -47,18 +47,18 @@ class Status(IntEnum):
     UNCERTAIN = 9
     """The write is stored, but the replica is bootstrapping and may lack versions that the write should replace."""
     WANTS_WHOLE = 10
-    """The replica lacks the record that a `PartialWrite` edits, and needs a full `Write`."""
+    """The replica lacks the record that a `PartialWrite` (a delta) applies to, and needs a full `Write`."""
     OUTBID = 11
-    """The replica has promised a higher ballot for this register."""
+    """The replica has promised a higher Paxos ballot for this key (`node.consensus`)."""
     ANSWERED = 12
-    """The write is stored, and the client has already received its `EarlyResult`."""
+    """The write is stored, and the replica that forwarded it has already answered the client (`EarlyResult`)."""
 
 
 class PeerMessage(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Any message between nodes. A subclass declares its replies, its size and its checks on arrival."""
 
     replies: ClassVar[tuple[type, ...]] = ()
-    """The message types that may answer this one, if it is sent with `ask`."""
+    """The message types that may answer this one, if it is sent with `dynamo.gossip.gather`."""
     is_light: ClassVar[bool] = False
     """True if the message always fits in `LIGHT_BYTES`, apart from a field named `body`. This saves calling `weigh`."""
     checks_key: ClassVar[bool] = False

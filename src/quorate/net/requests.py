@@ -146,8 +146,7 @@ class RequestTable:
             raise failure
 
     def aged(self) -> Iterator[Operation]:
-        """Yield the operations that have been open for `AGED_TICKS`, oldest first. The table must not change during the
-        iteration."""
+        """Yield the operations open for `AGED_TICKS`, oldest first. The table must not change while iterating."""
         recent_ids = self._recent_ids
         if len(recent_ids) < AGED_TICKS:
             return

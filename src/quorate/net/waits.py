@@ -65,8 +65,7 @@ def admission(ports: Ports, background: BackgroundAdmission, operations: int) ->
 
 
 def together(waits: Iterable[Wait[T]]) -> Wait[list[T]]:
-    """Start all `waits`, and return their results in order once all have finished. The caller must bound their
-    number."""
+    """Start all `waits`, and return their results in order when all have ended. The caller must bound their number."""
 
     def start(resume: Callable[[list[T]], None]) -> None:
         started = list(waits)

@@ -6,8 +6,7 @@ import msgspec
 
 
 class CachedRecord(msgspec.Struct, frozen=True, gc=False):
-    """A struct, because the garbage collector does not track it. With tuples, it pauses 11 ms per 50,000 new
-    entries."""
+    """A cached record. Python's garbage collector ignores structs; tuples cost it 11 ms per 50,000 new entries."""
 
     digest: int
     marker: int

@@ -2,9 +2,8 @@
 
 Invariants:
 - Reads see queued writes. But a record leaves the node only after its batch is written (`write_if_queued`). Otherwise a
-  killed process could forget a dot that others have seen, and issue it again.
-- A plain write's callback runs when the batch has reached the operating system, and a synced write's when it is on
-  disk.
+  killed process could forget a version number that others have seen, and issue it again.
+- A callback runs when its batch has reached the operating system, or the disk if the write is `synced`.
 - If the engine fails, every callback gets `durable=False`, and the node enters read-only mode.
 - Every callback runs, even if another one raises.
 
@@ -89,8 +88,7 @@ class CommitQueue:
     def write_if_queued(self, key: bytes) -> None:
         """Write the batch now if it includes this data key, which is about to be sent out. Raises `StorageError`.
 
-        Otherwise a reader's context could cover a dot that a crash takes back, and later erase the write that reuses
-        the dot.
+        Otherwise a crash could undo a version that a reader has seen, and a later write could reuse its number.
         """
         if self._queued and key in self._queued:
             self._write_now()
@@ -125,8 +123,7 @@ class CommitQueue:
         return self._meta[key] if key in self._meta else self._engine_get(Space.META, key)
 
     def put_meta(self, key: bytes, document: bytes | None) -> None:
-        """Queue a document of the META space, or with None its removal. Follow it with `wait` or another write, which
-        schedules the batch."""
+        """Queue a metadata document, or with None its removal. Call `wait` afterwards to schedule the batch."""
         self._meta[key] = document
 
     def wait(self, synced: bool, callback: Callable[[Any, bool], None], argument: Any) -> None:

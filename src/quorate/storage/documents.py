@@ -1,4 +1,4 @@
-"""Documents of the META space. Each has a checksum, which reveals a torn or damaged one."""
+"""A node's metadata documents (`Space.META`). Each has a checksum, which reveals a torn or damaged one."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """The stored form of collections and counters. `node.crdt` and `node.pages` give it its meaning.
 
-The structs are here because the decoder of records needs them. Their tags and the order of their fields are stored.
+An *element* is one member or field. A counter is the sum of *shards*, one for each *actor* (a writing node). An
+*observed reset* records how much of a shard a delete or overwrite has seen. A *checkpoint* does the same for a TTL, and
+applies only on expiry. HLC is the hybrid logical clock. Tags and the order of fields are part of the stored format.
 """
 
 from __future__ import annotations
@@ -33,8 +35,7 @@ class Sum(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
 
 
 class ObservedReset(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """How much of a counter shard (`Sum`) a reset has seen. Readers subtract that amount, so concurrent increments
-    survive."""
+    """How much of a shard (`Sum`) a reset has seen. Readers subtract that, so concurrent increments survive."""
 
     name: ElementName
     actor: _Actor
@@ -48,7 +49,7 @@ class ObservedReset(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class Expiry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """The start and the expiry of one epoch of a collection or counter (`node.expiry.key_epochs`)."""
+    """One *epoch* of a collection or counter: its life from creation to expiry (`node.expiry.key_epochs`)."""
 
     since: Count
     """The HLC time at which the epoch began."""
@@ -57,7 +58,7 @@ class Expiry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
     own: bool = False
     """True if a client has set the expiry, and False if it comes from the bucket's TTL."""
     keeps_expired: bool = False
-    """The record may hold elements from before `since`."""
+    """True if the record may still hold expired elements from before `since`."""
 
 
 PageId = Annotated[bytes, Meta(min_length=16, max_length=16)]
@@ -75,8 +76,7 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
     oldest: Count
     """The HLC time of the oldest element."""
     writers: Annotated[tuple[tuple[_Actor, Count, Count], ...], Meta(max_length=1 << 20)]
-    """For each actor with elements in the tree: the actor, its number of elements, and how many of those are counter
-    shards."""
+    """For each actor with elements in the tree: (actor, number of elements, number of those that are shards)."""
     fanout: Annotated[int, Meta(ge=2, le=1_024)]
     """The average number of rows in a page."""
 
@@ -88,8 +88,7 @@ Checkpoint = tuple[_Counter, Count, Amount]
 
 
 class SumWithReset(Sum, frozen=True, tag=5):
-    """A counter shard that stores its own observed reset (`node.crdt.shard_resets`). `amount` is what is left after
-    it."""
+    """A shard that stores its own observed reset (`node.crdt.shard_resets`). `amount` is what the reset has left."""
 
     total: Amount
     reset: Count = 0

@@ -1,10 +1,10 @@
 """The layout of a stored record: format (1 byte) ‖ check (8) ‖ marker (8) ‖ body.
 
-The body is the encoded record, which is the same on every replica. The marker is local (`dynamo.versions.actor`).
+The body is the encoded record, which is the same on every replica. The *marker* is local: the oldest name under which
+this node may add versions to the record (`dynamo.versions.actor`).
 
 Invariants:
-- The *digest* hashes the key and the body. So equal records have equal digests, and a body under a wrong key is
-  detected.
+- The *digest* hashes the key and the body. So equal records have equal digests, and a misplaced body is detected.
 - check = digest XOR mix(marker), where `mix` is a bijection with mix(0) = 0. So one hash of the body serves as both
   digest and checksum, and the check covers the marker too.
 
@@ -22,7 +22,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.errors import DamagedRecord
 
 _hash: Final = xxh3_64_intdigest
-"""Compiled code looks up a `Final` name only once."""
+"""A `Final` alias, which mypyc-compiled code need not look up on each call."""
 _FORMAT: Final = 1
 _HEADER: Final = Struct(">BQQ")
 _MARKER: Final = Struct(">Q")
@@ -61,8 +61,7 @@ def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
 
 
 def _mix(local_actor: int) -> int:
-    # xxh3 of eight bytes is a bijection that spreads every bit. With a bare multiplication, two flipped bits could
-    # cancel out.
+    # xxh3 of eight bytes is a bijection that spreads every bit, so two flipped bits are unlikely to cancel out.
     return _hash(_pack_marker(local_actor)) ^ _HASH_OF_ZERO
 
 

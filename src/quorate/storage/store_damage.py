@@ -18,6 +18,6 @@ class StoreDamage:
         self.has_other_replicas: Callable[[bytes], bool] = lambda key: True
 
     def check_absent(self, key: bytes) -> None:
-        """Raise `DamagedRecord` if an absent key may be lost. Replicated keys need no check: they are refilled."""
+        """Raise `DamagedRecord` if an absent key may have been lost, and no other replica can restore it."""
         if any(start <= key < end for start, end in self.lost_ranges) and not self.has_other_replicas(key):
             raise DamagedRecord("the key may have been in a damaged file, and it has no other replica")

@@ -14,13 +14,12 @@ WINDOWS_KEPT: Final = 240
 """The windows that make up one minute."""
 TOLERANCE: Final = 1.5
 RATE_MIN_PER_S: Final = 250.0
-"""The floor of the rate. It is a few percent of a node's capacity, so latency from other causes cannot starve
-repair."""
+"""The lowest rate. It is a few percent of a node's capacity, so latency from other causes cannot starve repair."""
 RATE_MAX_PER_S: Final = 20_000.0
 RATE_FIRST_PER_S: Final = 1_000.0
 GROWTH: Final = 1.25
 FOREGROUND_MIN: Final = 10
-"""A window with fewer requests is ignored."""
+"""A window with fewer client requests than this is too small to measure their latency."""
 SAMPLES_MAX: Final = 512
 
 

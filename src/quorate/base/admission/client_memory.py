@@ -50,8 +50,7 @@ class ClientMemory:
         """A connection that holds as much as this begins no further command."""
 
     def hold(self, holder: Holder, size: int) -> bool:
-        """Record that `holder` now holds `size` bytes. If this returns False there is no room, and it must free
-        everything."""
+        """Record that `holder` now holds `size` bytes. False: there is no room, and it must free everything."""
         before, since_ms = self._holders.get(holder, (0, 0.0))
         if size <= CLIENT_UNCOUNTED_BYTES:
             size = 0

@@ -40,8 +40,7 @@ class ConcurrencyLimit:
         if self._above * 2 <= self._total:
             self.limit = min(self.limit_max, int(self.limit * GROWTH) + 1)
         elif self._peak > LIMIT_MIN:
-            # Shrink from the real peak, which may be far below the limit. Below the minimum, concurrency is not the
-            # cause.
+            # Shrink from the peak, which may be far below the limit. Under `LIMIT_MIN`, concurrency is not the cause.
             self.limit = max(LIMIT_MIN, int(min(self.limit, self._peak) * SHRINK))
         self._above = self._total = self._peak = 0
         self._ends_ms = now_ms + WINDOW_MS

@@ -1,9 +1,8 @@
-"""How long a get usually takes: the running quantile after which a hedge is worth sending.
+"""Estimates the 95th percentile of get latency. A get that takes longer asks one more replica.
 
-The estimate moves up by a step for each observation above it and down for each below, in the proportion that balances
-at the quantile; steps are relative, so it works for microseconds and seconds alike (Frugal streaming: Ma,
-Muthukrishnan, Sandler, 2013). Constant memory, two operations an observation, and it follows a change of load within
-a few hundred requests. Rejected: a histogram with decay (a hundred times the work for each request).
+The estimate moves up for each observation above it and down for each below, in the proportion that balances at the
+quantile ("Frugal streaming": Ma, Muthukrishnan, Sandler, 2013). Steps are relative, so any scale works. It follows a
+change of load within a few hundred requests. A histogram with decay would cost a hundred times as much.
 """
 
 from __future__ import annotations

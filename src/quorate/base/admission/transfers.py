@@ -1,4 +1,4 @@
-"""Runs the steps of all of a node's transfers in turn, at most one in each iteration of the event loop."""
+"""Runs the steps of bulk copies (bootstrap and restore) in turn, at most one in each iteration of the event loop."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DISK_REST_MS: Final = 20.0
 
 
 class Transfers:
-    """The callers bound the queue: each has a limit on the blocks that it works on."""
+    """The queue of waiting steps. It needs no limit, because each caller limits the blocks that it works on."""
 
     def __init__(self, ports: Ports) -> None:
         self._ports = ports
@@ -34,7 +34,7 @@ class Transfers:
         return Wait(self._enqueue)
 
     def count_bytes(self, size_bytes: int) -> None:
-        """A block of this size was sent or received."""
+        """Charge the current step for a block of `size_bytes` that was sent or received."""
         self._size_bytes += size_bytes
 
     def _enqueue(self, resume: Callable[[None], None]) -> None:

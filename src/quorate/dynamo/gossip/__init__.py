@@ -4,7 +4,7 @@ Read `peers` first: requests use it to choose whom to ask. Its opinions come fro
 which `health` drives. `gossip` is the protocol that spreads members' states, and `gossiper` runs it. `gather` and
 `answers` send one question to several members.
 
-A node's opinion of a peer is local and temporary. It changes the order of requests, but never the membership.
+A node's opinion of a peer is local and temporary. It decides which replicas and fallbacks are asked, never membership.
 
 Pure modules: `failure_detector`, `gossip`, `messages`, `silence`.
 """

@@ -32,8 +32,7 @@ FAILURES_MIN: Final = 3.0
 """The decayed number of timeouts that a peer must reach before it can be suspected."""
 SUSPICION_RATIO: Final = 0.5
 SLOW_MS: Final = 250.0
-"""An answer that is this much later than the peer's distance does not count as a success: its request has been given
-up."""
+"""An answer that takes this much longer than the peer's distance is too late to count as a success."""
 RELATIVELY_SLOW: Final = 8.0
 """A peer is slow if its latency, less its distance, is this many times the median of all peers."""
 RELATIVELY_SLOW_MIN_MS: Final = 10.0
@@ -45,8 +44,7 @@ LATENCY_WEIGHT: Final = 0.05
 BOOTSTRAPPING_MS: Final = 2_000.0
 """Reads avoid a peer for this long after it has reported that it is bootstrapping."""
 DISTANCE_WINDOW_MS: Final = 30_000.0
-"""A longer round trip becomes the peer's new distance after one or two such windows. Until then, the peer counts as
-slow."""
+"""Distance is the minimum over one or two such windows. A peer whose route gets longer counts as slow until then."""
 NEAR_MS: Final = 5.0
 """Distances up to this affect only the order in which peers are asked."""
 FARTHER: Final = 2.0
@@ -104,8 +102,7 @@ class FailureDetector:
         self.distant: dict[int, float] = {}
         """The expected round trip of each peer that is farther away than `NEAR_MS`."""
         self.farther: dict[int, int] = {}
-        """The peers that clearly take longer than the nearest ones, each with its rank (from 1) in the order of
-        asking."""
+        """The peers that are clearly farther than the nearest ones, each with its place (from 1) in the read order."""
         self.suspects: dict[int, bool] = {}
         """The connected peers that are suspected. Empty in a healthy cluster."""
 
@@ -200,8 +197,7 @@ class FailureDetector:
         self.bootstrapping[peer] = now_ms + BOOTSTRAPPING_MS
 
     def tick(self, now_ms: float) -> None:
-        """Decay all observations, and recompute which peers are slow or distant. Call this about every
-        `TICK_INTERVAL_MS`."""
+        """Decay all observations, and recompute which peers are slow or distant. Call it every `TICK_INTERVAL_MS`."""
         elapsed_ms = now_ms - self._ticked_at_ms
         self._ticked_at_ms = now_ms
         factor = 0.5 ** (elapsed_ms / HALF_LIFE_MS)
@@ -234,8 +230,7 @@ class FailureDetector:
         return max(0.0, waited_ms - self.distant.get(peer, 0.0))
 
     def _farther_peers(self) -> dict[int, int]:
-        """Rank the peers by distance. A peer's fastest answer is compared with the others' usual ones, so noise ranks
-        no peer lower."""
+        """Group the peers by distance. To ignore noise, a peer's best latency must exceed nearer peers' usual one."""
         known = {peer: state for peer, state in self._peers.items() if state.distance_ms < inf}
         least_ms = {peer: state.latency_ms if peer in self.slow else state.distance_ms for peer, state in known.items()}
         farther: dict[int, int] = {}
@@ -269,8 +264,7 @@ class FailureDetector:
         self._stalled_until_ms = now_ms
 
     def due_probes(self, now_ms: float) -> list[int]:
-        """Return the suspected, slow, silent and distant peers to probe now. A suspect's interval doubles with each
-        probe."""
+        """The suspected, slow, silent and distant peers to probe now. Each probe of a suspect doubles its interval."""
         due = []
         unwell = {*self.suspects, *self.slow, *self.silent}
         for peer in sorted(unwell | self.distant.keys() | self.farther.keys()):

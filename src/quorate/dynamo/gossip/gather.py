@@ -13,8 +13,7 @@ Answers = dict[int, Any]
 
 
 class GatherOperation:
-    """One question to several members. It calls `done` once, when all have answered or disconnected, or the time is
-    up."""
+    """One question to several members. Calls `done` once, when all have answered or disconnected, or on timeout."""
 
     __slots__ = ("_peers", "answers", "awaited", "done", "id", "reply_kinds")
 

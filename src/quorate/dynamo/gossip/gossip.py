@@ -60,7 +60,7 @@ assert STATE_BYTES_MAX <= STATES_BYTES_MAX
 assert _CLOCK_MAX < GENERATION_MAX
 
 RingRank = tuple[Count, Count]
-"""Orders rings: the number of forced changes so far, then the version."""
+"""A ring's *rank*, which orders rings: how often an operator has forced one (`quorate force`), then its version."""
 
 
 class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
@@ -69,7 +69,7 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
     confirmed: RingRank
     """The newest ring that the node has stored durably. It will never use an older one again, even after a restart."""
     bootstrapped: RingRank
-    """The ring that began the latest plan for which the node has finished bootstrapping, or (0, 0)."""
+    """The latest ring change for which the node has copied its new data, as the ring that began it; or (0, 0)."""
     leaving: bool
     """Unused and always false. The field keeps its place in the wire format."""
     peer_address: Text
@@ -78,7 +78,7 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
     software: Annotated[str, msgspec.Meta(max_length=SOFTWARE_CHARACTERS_MAX)]
     """The node's version of Quorate."""
     wire_version: Count = FEATURE_LEVEL_MAX
-    """The highest feature level that the program supports."""
+    """The highest feature level (`base.feature_level`) that the node's release supports."""
     wire_version_min: Count = FEATURE_LEVEL_MIN
     lacks_writes: bool = False
     """True if the node is bootstrapping, has failed to, or is still owed hints by other members."""
@@ -107,8 +107,7 @@ class GossipSyn(PeerMessage, frozen=True, tag=39):
 
 
 class GossipDigest(PeerMessage, frozen=True, tag=40):
-    """Lists the sender's states, as `DIGEST_ENTRY`s, in the groups whose hashes differ. `groups` has a bit for each of
-    those."""
+    """The sender's `DIGEST_ENTRY` for each state in the groups that differ. `groups` has a bit for each such group."""
 
     ring: RingRank
     groups: Annotated[int, msgspec.Meta(ge=0, lt=1 << GROUPS)]
@@ -138,8 +137,7 @@ class Heard(msgspec.Struct, frozen=True):
     changed: tuple[int, ...] = ()
     """The members whose states were updated."""
     refuted: bool = False
-    """True if this node raised its generation above an old state of its own. The caller must store
-    `Gossip.own.generation`."""
+    """True if this node raised its generation above an old state of its own. The caller must store the new one."""
     ignored: int = 0
     """The number of states that were malformed, impossible, or not from a member of this node's ring."""
 
@@ -210,8 +208,7 @@ class StateTable:
         return self._members.get(state.number) == state.id
 
     def take(self, encoded: bytes, state: MemberState) -> bool:
-        """Store `state`, whose encoding is `encoded`, if it is greater than the known one. Returns True if it was
-        stored."""
+        """Store `state` (as bytes: `encoded`) if it is newer than the known one. Returns True if it was stored."""
         assert self.welcomes(state)
         entry, known = _Entry(encoded, state), self._entries.get(state.number)
         if known is not None and (entry.version, encoded) <= (known.version, known.encoded):
@@ -251,8 +248,7 @@ class StateTable:
         )
 
     def compare(self, groups: int, digest: bytes) -> tuple[list[int], list[int]]:
-        """Compare a peer's `digest` of `groups` with this table. Returns the members whose states to send, and those to
-        request.
+        """Compare a peer's `digest` of `groups` with this table. Returns whose states to send, and whose to request.
 
         States with the same version and different bytes go both ways, and each side keeps the greater one.
         """
@@ -311,7 +307,7 @@ class Gossip:
         return self._table.states()
 
     def set_ring(self, rank: RingRank, members: Mapping[int, str]) -> None:
-        """Switch to the ring with this rank and these members (UUIDs by number). An older ring is ignored."""
+        """Switch to the ring at version `rank`, with these members (UUIDs by number). An older ring is ignored."""
         if rank < self._ring:
             return
         self._ring = rank
@@ -322,8 +318,7 @@ class Gossip:
             self._table.take(self._own_encoded, self._own)
 
     def announce(self, facts: MemberFacts) -> bool:
-        """Publish `facts` about this node. Returns False if they are unchanged. Raises `CallerError` if they are too
-        long."""
+        """Publish `facts` about this node. Returns False if they are unchanged. Raises `CallerError` if too long."""
         if facts == self._own.facts:
             return False
         generation, sequence = self._own.generation, self._own.sequence + 1
@@ -377,8 +372,7 @@ class Gossip:
         return GossipStates(self._ring, self._page(newer), wanted) if newer or wanted else None
 
     def _page(self, numbers: Sequence[int]) -> list[bytes]:
-        """Return as many states of the members `numbers` (ascending) as fit in one message, continuing after the last
-        one sent."""
+        """As many states of the members `numbers` (ascending) as fit in a message, resuming after the last one sent."""
         states: list[bytes] = []
         room = STATES_BYTES_MAX
         after = [number for number in numbers if number > self._sent_last]
@@ -410,8 +404,7 @@ class Gossip:
         return Heard(answer, ring_newer, tuple(changed), refuted, ignored)
 
     def _refute(self, encoded: bytes, state: MemberState) -> bool:
-        """Handle a state of this node that came from a peer. If it is greater than the current one, move to a higher
-        generation and return True."""
+        """If `state`, from a peer, is newer than this node's own, move to a higher generation and return True."""
         own = self._own
         if (state.generation, state.sequence, encoded) <= (own.generation, own.sequence, self._own_encoded):
             return False

@@ -58,7 +58,7 @@ class GossipRounds:
         self._own = own
         self._software = software
         self.bootstrapped: RingRank = NOT_BOOTSTRAPPED
-        """The ring that began the latest plan for which this node has finished bootstrapping."""
+        """The latest ring change for which this node has copied its new data, as the ring that began it."""
         self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
         self.on_ring()
 
@@ -120,7 +120,7 @@ class GossipRounds:
             self._ports.transport.send(begun[0], replace(begun[1], wall_ms=self._ports.clock.wall_ms()))
 
     def _next_generation(self) -> int:
-        raw = load_whole(self._ports.engine, GENERATION_KEY)  # If it is damaged, the wall clock takes its place.
+        raw = load_whole(self._ports.engine, GENERATION_KEY)  # If it is damaged, use the wall clock alone.
         previous = 0 if raw is None else int.from_bytes(raw, "big")
         generation = next_generation(previous, self._ports.clock.wall_ms())
         self._persist(generation)

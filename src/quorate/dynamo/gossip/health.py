@@ -66,8 +66,7 @@ class _ProbeOperation:
 
 
 class Health:
-    """Ticks the failure detector and sends the probes that are due. Calls `on_recovered` when a peer is no longer
-    suspected."""
+    """Ticks the failure detector and sends due probes. Calls `on_recovered` when a peer is no longer suspected."""
 
     def __init__(self, ports: Ports, peers: Peers, load: Load, on_recovered: Callable[[int], None]) -> None:
         self._ports = ports

@@ -19,9 +19,9 @@ from quorate.net.messages import PeerMessage
 from quorate.net.requests import TICK_MS, RequestTable
 
 LATE_MS: Final = TICK_MS / 2
-"""If the request timer fires this late, answers may be waiting unread in the sockets, so no peer is judged silent."""
+"""If the request timer fires this late, answers may be waiting unread, so no peer is judged unresponsive."""
 OPERATIONS_CHECKED_MAX: Final = 512
-"""One check for silent peers examines at most this many of the oldest operations."""
+"""One check for unresponsive peers examines at most this many of the oldest requests in flight."""
 
 
 class Peers:

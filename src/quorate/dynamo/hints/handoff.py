@@ -1,8 +1,8 @@
 """Delivers hints to the replicas that they are meant for.
 
 A *delivery* is one pass over a replica's hints, in key order and at the pace of background work. It begins when the
-replica is seen alive, and every `PASS_INTERVAL_MS` while hints remain. After a failure, the next pass begins behind the
-hint that failed, so a hint that is always refused holds up no other.
+replica is seen alive, and every `PASS_INTERVAL_MS` while hints remain. After a failure, the next pass begins after the
+hint that failed, so a hint that is always refused blocks no other.
 
 If the replica stays away for `hint_home_awaited_ms`, its hints are *redirected* to the other replicas of their keys,
 and it gets the writes later through anti-entropy.
@@ -37,7 +37,7 @@ class Delivery:
         self.redirected = redirected
         self.began_ms = now_ms
         self.skipped_start = bool(after)
-        """True if the pass began behind a hint that had failed, and so leaves out the hints before it."""
+        """True if the pass began after a hint that had failed, and so skips the earlier hints."""
         self.after = after
         """The stored key of the last hint that was read."""
         self.in_flight = self.bytes_in_flight = self.delivered = 0
@@ -77,7 +77,7 @@ class Handoff:
         return replica in self._deliveries
 
     def owes(self) -> list[int]:
-        """The replicas that have not been offered their hints yet. They learn this when they connect."""
+        """The replicas that have not been offered their hints yet. Each receives this list when it connects."""
         return [replica for replica in self._storage.hints.by_replica if replica not in self._served]
 
     def on_disconnected(self, replica: int) -> None:
@@ -106,7 +106,7 @@ class Handoff:
         return True
 
     def _pump(self, delivery: Delivery) -> None:
-        """Continue a pass unless it has ended. If a bug raises, the next pass begins behind the hint that caused it."""
+        """Continue a pass unless it has ended. After an exception, the next pass skips the hint that caused it."""
         if self._deliveries.get(delivery.replica) is not delivery:
             return
         try:
@@ -119,7 +119,7 @@ class Handoff:
             raise
 
     def _send_more(self, delivery: Delivery) -> None:
-        """Send as many hints as the limits on hints in flight and the admission allow."""
+        """Send as many hints as the limits on hints in flight and the budget for background work allow."""
         room = HINTS_IN_FLIGHT_MAX - delivery.in_flight
         is_full = room <= 0 or delivery.bytes_in_flight >= HINTS_BYTES_IN_FLIGHT_MAX
         if is_full or delivery.failed or delivery.finished_reading or delivery.awaits_admission:
@@ -188,7 +188,7 @@ class Handoff:
         return [delivery.replica]
 
     def _message(self, number: int, member: int, key: bytes, hint: Hint, timeout_ms: int) -> PeerMessage:
-        """The write for `member`. It has the bucket's present flags: those of the hint might drop siblings."""
+        """The `Write` that delivers a hint. It uses the bucket's current flags: outdated ones might drop siblings."""
         return Write(number, timeout_ms, self._view.version, key, hint.body, self._view.bucket_of(key).flags)
 
     def _merge_here(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
@@ -222,7 +222,7 @@ class Handoff:
             except StorageError:
                 delivery.failed = True
         elif replica in self._view.names and self._targets(delivery, key) == [replica]:
-            # The replica will refuse the next hints too. A pass that sends them to various other nodes continues.
+            # The replica would refuse the next hints too, so end the pass. A redirected pass continues.
             delivery.failed = True
             self._failed_at[replica] = stored_key
         if self._deliveries.get(replica) is delivery and delivery.in_flight < HINTS_IN_FLIGHT_MAX // 2:

@@ -20,7 +20,7 @@ class Hint(msgspec.Struct, array_like=True, frozen=True, gc=False):
     flags: Small
     """The flags of the `Write` that was stored. Delivery uses the bucket's present flags instead."""
     actor: Hash
-    """The actor with which this node coordinated the write, or 0 if another node coordinated it."""
+    """This node's name in the record's version vector (`dynamo.versions.actor`) if it coordinated the write, else 0."""
     body: bytes
     """The encoded record."""
 

@@ -92,7 +92,7 @@ class HintStore:
         )
 
     def _merged(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
-        """The hint after another write. It keeps all siblings: the replica resolves them."""
+        """Merge a new hint into the stored one. All siblings stay, because the replica resolves them."""
         record, actor = self._values.merged(key, old.record, new.record), new.hint.actor
         if remembers(old.hint.actor, old.record.clock, record.clock):
             actor = actor or old.hint.actor
@@ -137,10 +137,10 @@ class HintStore:
         return any(self._commits.get_hint(hint_key(replica, key)) is not None for replica in self.by_replica)
 
     def held(self, replicas: Sequence[int], key: bytes, actor_of: int = 0) -> tuple[Record | None, int]:
-        """The merged hints of `key` for `replicas`, and the actor that the hint for `actor_of` may continue, or 0.
+        """Merge this node's hints of `key` for `replicas`. Also returns the actor that a put may reuse, or 0.
 
-        An actor belongs to one hint. Another hint may hold fewer of its events, and continuing from there would issue
-        a dot twice.
+        That actor (`dynamo.versions.actor`) comes only from the hint for the replica `actor_of`. Another hint may lack
+        some of its writes, and a put that built on it would repeat a version number.
         """
         if not self.by_replica:
             return None, 0

@@ -1,10 +1,13 @@
 """The coordinator of clients' gets and puts (SOSP 2007, §4.5).
 
-Any replica of a key coordinates its requests. Any other node forwards them to a replica. If it reaches none, it
-coordinates as a fallback, so a put with w=1 succeeds as long as one node works (§4.6).
+A replica of the key coordinates. Other nodes forward to one, and so does a replica that is read-only or bootstrapping
+and cannot serve a put. If no replica is reachable, a healthy member coordinates as a fallback (§4.6), so w=1 needs only
+that node. A *strict* request fails instead: only replicas count towards its quorum.
 
-Bad arguments, overload and too few reachable nodes are detected before anything is written, so those failures mean
-"not done".
+Bad arguments, overload and too few reachable nodes are detected before any write, so those failures mean "not done".
+
+A record's *marker* names the actor as which this node may write it (`dynamo.versions.actor`). *Sides* are a partition's
+old and new replicas during a ring change. A partition is *held back* while a restored copy may contain deleted values.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ class Coordinator:
         self.load: Final = parts.load
         self.restart_get: Callable[[GetRequest, GetReply], None] = self._restart_get
         self.restart_put: Callable[[Any, PutReply], None] = self._restart_put
-        """These two serve a request from the beginning, because the ring has changed while it ran."""
+        """These two callbacks serve a request again from the beginning if the ring changes while it runs."""
 
     # --- Gets ---
 
@@ -108,7 +111,7 @@ class Coordinator:
         put.reply(self.load.put_failed(failure))
 
     def _refuse_unchecked(self, put: Put, failure: Failure) -> None:
-        """Refuse a put before `_route` has seen it. A subclass may know a more lasting reason than `failure`."""
+        """Refuse a put before `_route`. A subclass may report a permanent error instead of `failure`."""
         self.refuse(put, failure)
 
     def _route(self, put: Put, size_bytes: int) -> None:
@@ -119,7 +122,7 @@ class Coordinator:
             self._forward_put(put)
 
     def _is_good_coordinator(self, put: Put) -> bool:
-        """True for a replica, unless it is still bootstrapping and cannot know what the put has to replace."""
+        """True for a replica of the key, unless it is bootstrapping and may lack versions that the put must replace."""
         bootstrap = self.parts.bootstrap
         if put.partition not in bootstrap.partitions:
             return put.placement.coordinates
@@ -230,7 +233,7 @@ class Coordinator:
         return min(asked_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
 
     def refusal(self, name: str, quorum: int, n: int) -> Failure | None:
-        """Check the quorum called `name` ("r" or "w"), and whether this node can take another request."""
+        """A failure if the quorum `name` ("r" or "w") is invalid, or this node cannot take another request."""
         if not 1 <= quorum <= n:
             return Failure("caller", f"{name}={quorum} is not possible in this bucket: it must be from 1 to n={n}")
         if not self.view.serves:

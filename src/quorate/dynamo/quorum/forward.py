@@ -1,10 +1,8 @@
-"""Forwarding: a node that is no replica of a key hands the request to one, which then coordinates it.
+"""Forwarding: a node that is not a replica of a key hands the request to one, the *target*, which coordinates it.
 
-Each replica gets a third of the time limit to answer. A get moves on to the next replica whenever one does not answer.
-A put moves on only if it certainly did not arrive, because two coordinators would store it twice. A put that may have
-arrived never ends as "not done".
-
-If no replica takes the request, this node serves it as a fallback.
+Each target gets a third of the time limit to answer. A get moves on to the next replica whenever one does not answer. A
+put moves on only if it certainly did not arrive, because two coordinators would store it twice. A put that may have
+arrived never ends as "not done". If no replica takes the request, this node serves it as a fallback.
 """
 
 from __future__ import annotations
@@ -24,12 +22,12 @@ from quorate.net.messages import PeerMessage
 
 
 class ForwardOperation:
-    """A request that waits for the answer of another coordinator, the *target*."""
+    """A forwarded request that waits for the target's answer."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ForwardReply,)
 
     def __init__(self, parts: Parts, job: Get | Put, replicas: list[int], asks_suspects: bool) -> None:
-        """`replicas` are tried in their order. With `asks_suspects`, suspected ones are tried if no others are left."""
+        """Tries `replicas` in order. With `asks_suspects`, it tries them even if all are suspected to have failed."""
         peers = parts.peers
         self.parts = parts
         self.job = job
@@ -42,7 +40,7 @@ class ForwardOperation:
         if asks_suspects and not self.candidates:
             self.candidates = replicas
         self.patience_ms = peers.patience_ms(job.placement.other_read_replicas)
-        """How long the target may have to wait for the farthest replica."""
+        """Extra time for the target's own round trip to the farthest replica."""
         self.attempt_ms = job.timeout_ms / 3
         """How long each target has to answer."""
         self.started_ms = self.sent_ms = parts.ports.clock.monotonic_ms()
@@ -108,7 +106,7 @@ class ForwardOperation:
         return ((self.target, self.sent_ms + self.patience_ms),)
 
     def on_silent(self, member: int) -> None:
-        """A get leaves a silent target immediately. A put waits, because the target may be working on it."""
+        """If the target stops responding, a get tries the next replica. A put waits: the target may be storing it."""
         if member != self.target or self.is_put or not self.candidates:
             return
         if self.candidates[0] not in self.parts.peers.detector.silent and self.parts.load.retries.take():
@@ -136,7 +134,7 @@ class ForwardOperation:
     # --- Rules that subclasses change, for writes whose repeats nodes can recognise ---
 
     def _note_attempt(self) -> None:
-        """The target has not answered, and may have served the request."""
+        """Record that the target has not answered, but may have served the request."""
         self.may_have_arrived = True
 
     def _may_be_repeated(self) -> bool:
@@ -153,7 +151,7 @@ class ForwardOperation:
         return False
 
     def _should_take_over(self, is_last_third: bool) -> bool:
-        """The last third of the time is kept for this node. In a new partition, all replicas are silent."""
+        """True if this node should now coordinate. It keeps the last third of the time, in case it is cut off."""
         return is_last_third and self._may_take_over()
 
     def _target_may_wait(self) -> bool:
@@ -213,7 +211,7 @@ class ForwardOperation:
         return self._reply_or_unknown if self.may_have_arrived else self.reply
 
     def _reply_or_unknown(self, result: Any) -> None:
-        """If a later attempt has failed, an earlier one may still have succeeded."""
+        """Reply with `result`, but report a failure as "unknown": an earlier attempt may have succeeded."""
         if isinstance(result, Failure) and result.kind != "unknown":
             text = f"the first attempt may have been done, and a later one failed: {result.message}"
             result = Failure("unknown", text, result.missing)

@@ -39,7 +39,7 @@ class ForwardTarget:
                 parts.ports.transport.send(member, ForwardReply(message.id, Failure("stale", "the ring has moved on")))
                 return
         if type(message) is not ForwardGet and not self._is_new(member, message.id):
-            # The first copy may have been refused. The client then believes that the write was not done.
+            # Drop the duplicate: if the original was refused, the client believes that the write was not done.
             parts.ports.count("forwards_repeated")
             return
         try:

@@ -52,7 +52,7 @@ def outcome_of(result: GetResult) -> str:
 
 
 class GetOperation(GetTally):
-    """A running get. The pure base class compares the answers, and this class sends messages and replies."""
+    """A running get. `GetTally` compares the answers, and this class sends the messages and the reply."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ReadReply,)
 
@@ -82,7 +82,7 @@ class GetOperation(GetTally):
         self.digest = ABSENT_DIGEST
         """The digest of `merged`, which is the encoded merge of all answers."""
         self.large_bytes = 0
-        """The size of the local record if it is large. It counts towards the clients' memory until the reply."""
+        """The size of the local record, if large. It counts towards the limit on clients' memory until the reply."""
         peers, others = parts.peers, placement.other_read_replicas
         candidates = peers.nearest_first(others, peers.requests.next_rotation()) if others else []
         may_lack_replicas = peers.detector.suspects or len(candidates) < len(others) or not placement.coordinates
@@ -177,7 +177,7 @@ class GetOperation(GetTally):
     def on_reply(self, member: int, message: ReadReply) -> None:
         status, body = message.status, message.body
         if status == _OK and not body and member in self.fetching:
-            return  # A duplicate of its digest. Taken as the answer to the fetch, it would distort the latency.
+            return  # A duplicated digest reply. Mistaking it for the fetched record would distort the latency.
         self.outcomes.answered(member)
         if body and not self._is_usable(member, message):
             return
@@ -272,7 +272,7 @@ class GetOperation(GetTally):
         parts.peers.requests.remind(self.id, min(next_ms, self.timeout_ms - waited_ms))
 
     def _may_ask(self, hedging: bool) -> bool:
-        """True if another member is left. A bootstrapping one is no use as a hedge, because it may lack the value."""
+        """True if another member can be asked. A hedge skips a bootstrapping one, which may lack the value."""
         return bool(self.unasked) and not (hedging and self.unasked[0] in self.incomplete)
 
     def _remaining_ms(self) -> float:
@@ -433,6 +433,6 @@ class GetOperation(GetTally):
                     parts.ports.count("records_not_repaired")
 
     def _is_held_back(self) -> bool:
-        """True if this node's copy of the partition is so old that it may contain deleted values."""
+        """True if this node's copy of the partition was restored from an old state, and may contain deleted values."""
         held_back = self.parts.bootstrap.held_back
         return bool(held_back) and int.from_bytes(self.key[:2], "big") in held_back

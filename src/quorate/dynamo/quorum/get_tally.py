@@ -45,8 +45,7 @@ class GetTally:
         self.unasked = unasked
         self.answers: dict[int, int] = {}
         self.digests: list[int] = []
-        """The distinct digests received so far. There is nearly always just one, and then no answers need to be
-        compared."""
+        """The distinct digests received so far. There is nearly always one, so no answers need comparing."""
         self.bodies: dict[int, bytes] = {ABSENT_DIGEST: b""}
         self.incomplete: list[int] = []
         """The members whose answers cannot prove "not found". It is empty in a healthy cluster."""
@@ -93,7 +92,7 @@ class GetTally:
         return FAIL
 
     def pass_over(self, digest: int) -> list[int]:
-        """Undo DONE, because the record with this digest is unreadable. Returns the members that sent it."""
+        """Reopen a finished get, because the record with `digest` is unreadable. Returns the members that sent it."""
         self.decided = False
         del self.bodies[digest]
         return [member for member, answered in self.answers.items() if answered == digest]
@@ -109,7 +108,7 @@ class GetTally:
         return sum(member not in self.incomplete for member in self.answers) >= self.needed_for_absence
 
     def hear_more(self) -> int:
-        """Undo DONE, because the answers neither have a value nor prove that there is none. Returns the next step."""
+        """Reopen a finished get whose answers neither have a value nor prove "not found". Returns the next step."""
         if self.unasked:
             self.decided = False
             return ASK_ANOTHER
@@ -117,7 +116,7 @@ class GetTally:
         return FAIL if self.decided else WAIT
 
     def take_unasked(self) -> int:
-        """Take the next member from the reserve, and await its answer."""
+        """Move the next member from `unasked` to `awaited`, and return it."""
         member = self.unasked.pop(0)
         self.awaited.append(member)
         return member

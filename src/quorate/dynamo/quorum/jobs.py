@@ -14,7 +14,7 @@ def partition_of(bucket: BucketView, name: bytes, key: bytes) -> int:
 
 
 class Job:
-    """The part that gets and puts share."""
+    """The fields that gets and puts share: the bucket, the storage key, its partition and that partition's replicas."""
 
     __slots__ = ("bucket", "is_forwarded", "key", "partition", "placement", "timeout_ms")
 

@@ -19,13 +19,13 @@ from quorate.dynamo.gossip.peers import Peers
 
 HEDGE_FRACTION: Final = 0.05
 RETRY_FRACTION: Final = 0.05
-"""Hedges and retries together add at most a tenth to the requests."""
+"""Hedges (second reads sent when a replica is slow) and retries each add at most 5% to the requests."""
 
 ROUNDS: Final = 2
-"""The most round trips that an ordinary request needs, one after the other."""
+"""The most consecutive round trips that an ordinary request needs."""
 OBSERVED_UNDER_LOAD: Final = 8
 REQUESTS_PER_TICK: Final = 100
-"""With more requests than this in one health check's interval, only one in `OBSERVED_UNDER_LOAD` is timed."""
+"""With more requests than this between two calls of `Load.tick`, only one in `OBSERVED_UNDER_LOAD` is timed."""
 
 
 class Load:
@@ -96,7 +96,7 @@ class Load:
         self.concurrency.on_done(latency_ms, now_ms, self.in_flight + 1)
 
     def tick(self) -> None:
-        """Choose how many requests are timed until the next health check."""
+        """Choose what fraction of requests is timed until the next tick. `dynamo.gossip.health` calls this."""
         busy = self.requests_made - self._made_before > REQUESTS_PER_TICK
         self.transfers.share.has_clients = self.requests_made > self._made_before
         self._made_before = self.requests_made

@@ -1,4 +1,4 @@
-"""The messages of gets and puts."""
+"""The messages of gets and puts between nodes. *Elements* are the members of a collection or the parts of a counter."""
 
 from __future__ import annotations
 
@@ -25,17 +25,15 @@ from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerRepl
 FLAG_FSYNC: Final = 1
 FLAG_LAST_WRITE_WINS: Final = 2
 FLAG_REPLACES_ALL: Final = 8
-"""The write's new version replaces all others, so a replica that holds another one replies with a `Conflict`."""
+"""The write should replace all other versions. A replica that holds one which it missed replies with a `Conflict`."""
 FLAG_CHANGES_ELEMENTS: Final = 16
 """The write changes a counter or collection. A replica that holds changes which the write lacks returns its record."""
 FLAG_KEEPS_ELEMENTS: Final = 32
-"""Limits `FLAG_REPLACES_ALL`: elements that the writer has not read stay. A put with a context in a last-write-wins
-bucket sets it."""
+"""Exempts unread elements from `FLAG_REPLACES_ALL`. Set for a put with a context in a last-write-wins bucket."""
 FLAG_REGISTER: Final = 64
-"""The bucket has `conflicts=none`, so the record with the greater ballot wins."""
+"""The bucket has `conflicts=none`, so the record with the greater Paxos ballot wins (`node.consensus`)."""
 FLAG_MAJORITY: Final = 128
-"""In a write from another region: acknowledge only when a majority of this region's replicas has it, even if w is
-less."""
+"""The write comes from another region. Acknowledge it only when a majority of this region's replicas has it."""
 
 
 class WriteReply(PeerReply, frozen=True, tag=2):
@@ -45,19 +43,18 @@ class WriteReply(PeerReply, frozen=True, tag=2):
 
 
 class Conflict(PeerReply, frozen=True, tag=56):
-    """A full node's reply to a write that it has stored, but beside versions that the coordinator had missed."""
+    """The write is stored, but the replica also holds versions that the coordinator missed. Not in the paper."""
 
     others: Context
-    """The replica's version vector, the latest time of the missed versions, and the retries that they have replaced. If
-    the put's own operation id is among those, the put must not have a second round."""
+    """The replica's version vector, the latest time of the missed versions, and the ids of the writes that they
+    replaced. The coordinator uses it to replace those versions too (`node.plain.second_round`)."""
     held: Body = b""
     """For a write of elements, the record that the replica held before. For a put, the roots of a large collection with
     counters, if `others` cannot describe them (`node.pages.conflicts`)."""
 
 
 class Write(PeerRequest, frozen=True, tag=1):
-    """Asks a replica to merge the whole record `body` into its own. Repeating it is harmless, and read repair uses it
-    too.
+    """Asks a replica to merge the whole record `body` into its own. It is idempotent, and also serves read repair.
 
     `previous_digest` is the digest of the record to which the coordinator has added exactly one version, or
     `NO_PREVIOUS`. A replica that holds that record can store `body` without a merge.

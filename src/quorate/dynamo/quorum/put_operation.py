@@ -45,7 +45,7 @@ class NewRecord:
 
 
 class PutOperation(PutTally):
-    """A running put. The pure base class counts acknowledgements, and this class sends messages and replies."""
+    """A running put. `PutTally` counts acknowledgements, and this class sends the messages and the reply."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply,)
 
@@ -70,7 +70,7 @@ class PutOperation(PutTally):
         self.joint = self._joint_tally() if record.placement.sides else None
         self.version = parts.view.version
         self.covered: list[int] = []
-        """The replicas that have acknowledged, or whose fallback has. It is kept only if there are fallbacks."""
+        """The replicas that have acknowledged, directly or through a fallback. Tracked only if fallbacks are used."""
         self.unhinted: list[int] = []
         """The replicas that have not acknowledged, and for which no fallback holds a hint."""
         self.sent = False
@@ -79,11 +79,11 @@ class PutOperation(PutTally):
         self.waits = False
         """True while a subclass delays the reply, although W nodes have acknowledged."""
         self.successor: PutOperation | None = None
-        """The operation that has restarted this put, if it still waits for the local write."""
+        """The operation that resends this put under a newer ring. It needs the outcome of the local write."""
         self.outcomes = RequestOutcomes(parts, read=False) if outcomes is None else outcomes
         parts.load.in_flight += 1
         parts.load.in_flight_bytes += len(record.body)
-        # A replica is not slow just because the record is large or the way is long.
+        # Allow extra time for a large record and for distant replicas before they count as slow.
         patience_ms = parts.ports.options.retry_ms + len(record.body) // BYTES_PER_MS_MIN
         patience_ms += parts.peers.patience_ms(plan.targets)
         self.id = parts.peers.requests.open(self, min(patience_ms, timeout_ms))
@@ -99,7 +99,7 @@ class PutOperation(PutTally):
     def start(self, marker: int, replaced: int) -> None:
         """Store the record here, as a hint if this node is a fallback. `RecordStore.write` explains the arguments."""
         storage, synced = self.parts.storage, self.bucket.synced
-        # The record is sent before the fsync, which may take long. If the power fails, this node mints a new epoch.
+        # Sending need not await the fsync: after a power cut this node writes as a new actor, so no dot is reused.
         done = _written if synced else _written_and_committed
         if self.placement.coordinates:
             storage.records.write(self.key, self.body, marker, False, done, self, replaced)
@@ -124,7 +124,7 @@ class PutOperation(PutTally):
         return True
 
     def on_written(self, written: bool) -> None:
-        """Send the record once the operating system has it. Earlier, a crash could make this node reuse its version."""
+        """Send the record only now that the OS has it, so that a crash cannot make this node reuse its version."""
         if not written:
             for member in self.awaited.copy():
                 self._act_on(self.on_failed(member))
@@ -142,11 +142,11 @@ class PutOperation(PutTally):
         self._act_on(self._count_copy(own, self.plan.own_replica) if durable else self.on_failed(own))
 
     def on_earlier_commit(self, durable: bool) -> None:
-        """The local write from before a restart counts only if this node is still a replica."""
+        """Count the local write made before the ring changed, but only if this node is still a replica."""
         self.on_committed(durable and bool(self.plan.own_replica))
 
     def refuse(self, failure: Failure) -> None:
-        """End a put of which nothing was stored or sent."""
+        """Fail the put before anything was stored or sent."""
         self.decided = True
         self.awaited.clear()
         self._answer(failure, ())
@@ -210,7 +210,7 @@ class PutOperation(PutTally):
         return [(member, self.outcomes.asked_ms(member)) for member in self.awaited if member != own and self.sent]
 
     def on_silent(self, member: int) -> None:
-        """A put keeps waiting for a silent replica: the other replicas can still make up W, and it may return soon."""
+        """Keep waiting for a replica that stops responding: it may return soon, and the others can still reach W."""
 
     def on_time(self) -> None:
         """The first call replaces slow replicas by fallbacks, and the second one is the deadline."""
@@ -287,7 +287,7 @@ class PutOperation(PutTally):
     def _act_on(self, verdict: int, timed_out: list[int] | None = None) -> None:
         """Reply if the tally has decided, and close the operation when no node is awaited any more."""
         if verdict == WAIT and not self.awaited and not self.decided:
-            verdict = self.on_deadline()  # After a restart, fewer than w nodes may have been reachable.
+            verdict = self.on_deadline()  # After a ring change, fewer than w nodes may have been reachable.
         if verdict == SUCCEED or self.waits:
             self._on_quorum(timed_out is not None)
         elif verdict == FAIL:

@@ -14,7 +14,7 @@ from quorate.dynamo.ring.view import Placement
 
 
 class PutPlan:
-    """The nodes that get one put. All sloppy puts of a healthy partition share one plan, so a plan never changes."""
+    """The nodes that get one put. It is immutable, because the puts of a healthy partition share one instance."""
 
     def __init__(
         self,
@@ -37,10 +37,10 @@ class PutPlan:
         self.strict = strict
         covered = [*([own_replica] if own_replica else []), *direct, *hinted.values()]
         self.copies = _copies(placement, covered, () if strict else replicas_without_fallback)
-        """How many nodes would hold the put. While the partition moves, there is one count for each side."""
+        """How many nodes would hold the put. While the partition moves: one count for old replicas, one for new."""
 
     def lacks(self, needed: Sequence[int]) -> int:
-        """How many copies are missing on the side that lacks most."""
+        """How many copies are missing: while the partition moves, among its old or new replicas, whichever is more."""
         return max([wanted - held for wanted, held in zip(needed, self.copies, strict=True)])
 
 
@@ -58,7 +58,7 @@ def plan_put(peers: Peers, placement: Placement, strict: bool) -> PutPlan:
 
 
 def plan_record(peers: Peers, placement: Placement, strict: bool, is_stored_here: bool) -> PutPlan:
-    """Plan the replication of an existing record."""
+    """Choose the nodes that get an existing record, for example when a put is resent under a newer ring."""
     return _plan(peers, placement, strict, peers.own_number if is_stored_here else 0)
 
 
@@ -66,7 +66,7 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
     others = placement.other_write_replicas
     direct = [member for member in others if peers.usable(member)]
     unusable = [member for member in others if member not in direct]
-    if strict:  # A suspect may still answer, and no fallback may replace it.
+    if strict:  # Ask suspected replicas too: they may still answer, and no fallback may replace them.
         connected = tuple([member for member in others if peers.connected(member)])
         unreachable = [member for member in others if member not in connected]
         return PutPlan(placement, own_replica, connected, {}, unreachable, unusable, True)
@@ -87,7 +87,7 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
 
 
 def _copies(placement: Placement, covered: list[int], gone: Sequence[int]) -> tuple[int, ...]:
-    """Count, for each side, the copies for the replicas in `covered`. `put_tally` explains borrowing for `gone`."""
+    """Count the copies for `covered` among the old and the new replicas. `put_tally` explains borrowing for `gone`."""
     if not placement.sides:
         return (len(covered),)
     counts = []

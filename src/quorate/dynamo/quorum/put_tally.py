@@ -22,8 +22,7 @@ FAIL: Final = 2
 
 
 class PutTally:
-    """The acknowledgements of one put. `awaited` has the nodes that have not answered yet, including the
-    coordinator."""
+    """The acknowledgements of one put. `awaited` lists the nodes yet to answer, including the coordinator."""
 
     __slots__ = ("acknowledged", "awaited", "decided", "failed", "joint", "needed")
 

@@ -35,7 +35,7 @@ _ABSENT: Final = int(Status.ABSENT)
 _NOT_READY: Final = int(Status.NOT_READY)
 _READ_ONLY: Final = int(Status.FENCED)
 fields_of: Final[Callable[[Write | Read], Any]] = msgspec.structs.astuple
-"""Reads all fields of a message, which costs compiled code as much as reading two. Newer peers may send more fields."""
+"""Returns a message's fields as a tuple, which is faster than reading each. Callers slice it: newer peers send more."""
 
 
 def is_current(parts: Parts, member: int, message: PeerRequest, age_ms: float, reply: Callable[..., Any]) -> bool:
@@ -137,7 +137,7 @@ class Replica:
         return self._view.serves
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
-        if not self._send(member, reply) and reply.body:  # The buffer is full. A refusal spares the coordinator a wait.
+        if not self._send(member, reply) and reply.body:  # The buffer is full. Refuse, to avoid a timeout.
             self._send(member, ReadReply(reply.id, Status.OVERLOADED))
 
     def on_hinted_write(self, member: int, message: HintedWrite, age_ms: float) -> None:

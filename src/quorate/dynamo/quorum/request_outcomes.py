@@ -17,7 +17,7 @@ class RequestOutcomes:
     __slots__ = ("_asked_late_ms", "_asked_ms", "_parts", "_read", "_reported", "started_ms", "weight")
 
     def __init__(self, parts: Parts, read: bool, weight: int = -1) -> None:
-        """Pass `weight` for a request that `Load` has already counted."""
+        """`weight` is passed only if `Load.observation_weight` has already counted the request."""
         self._parts = parts
         self._read = read
         self.weight = parts.load.observation_weight(read) if weight < 0 else weight
@@ -28,19 +28,19 @@ class RequestOutcomes:
         self._reported: list[int] | None = None
 
     def split_off(self, weight: int) -> RequestOutcomes:
-        """Return the outcomes for one request that leaves this batch."""
+        """Return a separate tracker for one request that leaves this batch and continues alone."""
         self.weight -= weight
         own = RequestOutcomes(self._parts, self._read, weight)
         own.started_ms = own._asked_ms = self.started_ms
         return own
 
     def ask_all_again(self) -> None:
-        """Restart all members' times, for the next round of the same operation."""
+        """Restart every member's timer, because the operation sends them all another request."""
         self._asked_ms = self._parts.ports.clock.monotonic_ms()
         self._asked_late_ms = None
 
     def asked_late(self, member: int) -> None:
-        """Start the time of `member` now, because it was not asked at the beginning."""
+        """Start the timer of `member` now, because it was asked later than the others."""
         if self._asked_late_ms is None:
             self._asked_late_ms = {}
         self._asked_late_ms[member] = self._parts.ports.clock.monotonic_ms()
@@ -53,7 +53,7 @@ class RequestOutcomes:
             parts.peers.on_round_trip(member, self._read, waited_ms, self.weight or 1, now_ms)
 
     def report_timeouts(self, awaited: Sequence[int], now_ms: float) -> None:
-        """Tell the failure detector, once for each, which of `awaited` are late even for their distance."""
+        """Report each overdue member of `awaited` to the failure detector, once. Distant members get more time."""
         parts = self._parts
         distant = parts.peers.detector.distant
         for member in awaited:

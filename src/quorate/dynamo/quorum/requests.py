@@ -42,8 +42,7 @@ class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     value: Body = b""
     content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
     context: Context | None = None
-    """The versions that the writer has read, which the put replaces. With None, it replaces all versions. With an empty
-    context it replaces none, and becomes a sibling."""
+    """The versions that the put replaces: those that the writer has read. None replaces all; an empty context, none."""
     w: Small = 0
     """The number of nodes that must acknowledge the put. 0 selects the bucket's `w`."""
     ttl_ms: Annotated[int, Meta(ge=-1, le=1000 * TTL_S_MAX)] = -1
@@ -57,7 +56,7 @@ class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A hash, set, sorted set, list or stream in the result of a get. Only a full node returns one (`node.crdt`)."""
+    """A hash, set, sorted set, list or stream in the result of a get (`node.crdt`). Not in the paper."""
 
     elements: Elements
     """The live elements. There is at least one, and all have the same type."""
@@ -68,9 +67,9 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     kind: Count = VALUE
     """Says whether the TTL comes from a command or from the bucket, as `Sibling.kind` does."""
     hidden_before: Count = 0
-    """In a paged collection, the elements from before this hybrid logical time have expired."""
+    """For a large collection stored in pages: elements written before this hybrid logical time have expired."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
-    """In a paged collection, the resets that readers subtract from its counters (`node.crdt.sums`)."""
+    """For a large collection stored in pages: the amounts that resets removed from its counters (`node.crdt.sums`)."""
 
     @property
     def is_paged(self) -> bool:
@@ -79,8 +78,7 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
-    """The merged answers of R replicas: siblings, a collection, or nothing. After a delete, `context` covers the
-    tombstone."""
+    """The merged answers of R replicas: siblings, a collection, or nothing. `context` also covers tombstones."""
 
     context: Context
     siblings: list[Sibling]
@@ -101,7 +99,7 @@ class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
 
 
 Outcome = Amount | Body | None
-"""The result of one change of an element."""
+"""The result of changing one element of a collection or counter, such as its new total."""
 Outcomes = Annotated[tuple[Outcome, ...], Meta(max_length=CHANGES_MAX)]
 
 

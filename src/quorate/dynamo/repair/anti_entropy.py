@@ -119,7 +119,7 @@ class AntiEntropy:
         self._damage.on_compared(peer, found.partition, found.n)
 
     def _on_caught_up(self, peer: int, found: PartitionFigures) -> None:
-        """This node has all that `peer` held of a partition, under the ring that is still current."""
+        """Report to the bootstrap that this node now has all that `peer` held of a partition."""
         self._bootstrap.on_compared(peer, found.partition, found.n, found.whole)
 
     def _needs_transfer(self, n: int, partition: int) -> bool:

@@ -103,6 +103,6 @@ class BlockMerge:
         return True
 
     def _commit(self, resume: Callable[[bool], None]) -> None:
-        """One wait covers all earlier batches too: after a failed batch, no later one succeeds."""
+        """Wait until the block is durable. This covers earlier batches too: after a failed one, none succeeds."""
         self._storage.commits.wait(self._synced, lambda argument, durable: resume(durable), None)
-        self._storage.commits.flush()  # Write now, so that the time counts towards this step.
+        self._storage.commits.flush()  # Write now, so that the time is charged to this transfer.

@@ -1,15 +1,17 @@
 """Keeps a replica that may lack acknowledged writes out of read quorums, until it has caught up.
 
-A store that is empty, or was set back to an older state, would falsely answer "not found", and that counts towards R.
-So it *bootstraps*: it accepts writes, but answers reads of a partition with `NOT_READY` until it has compared that
-partition with every reachable replica, and with at least N − W + 1 of the others. With the defaults that is both. If
-one is dead, the bootstrap waits until an operator declares it stopped, since it may hold the only copy of a write.
+A store that is empty, or was restored to an older state, would falsely answer "not found". So it *bootstraps*: it
+accepts writes, but answers reads of a partition with `NOT_READY` until it has compared that partition with every
+reachable replica, and with at least N − W + 1 of the others. With the defaults that is both. If one is dead, the
+bootstrap waits until an operator declares it stopped, since it may hold the only copy of a write. A joining node copies
+its partitions by the same exchanges, before reads switch to it (`node.membership.plans.bootstrap`).
 
-A store whose machine lost power may lack its last unsynced writes, unless all buckets have `durability=fsync`. Its
-partitions are *suspect*: they bootstrap too, but do not wait for replicas that are down. (`node.consensus.votes` does
-wait for those before the node votes.)
+After a power failure, a store may lack its last writes, unless all buckets have `durability=fsync`. Its partitions are
+*suspect*: they bootstrap too, but do not wait for replicas that are down (`node.consensus.votes` does).
 
 A replica that was unreachable also answers `NOT_READY` while a reachable peer still has hints for it.
+
+A *scheme*, or `n`, identifies the buckets that have the same replicas, usually by their N (`dynamo.ring.schemes`).
 
 Invariants: the list of bootstrapping partitions survives a crash. Keys with a single replica are always served, and so
 is a new cluster in which all members report that they are empty.
@@ -54,7 +56,7 @@ class Bootstrap:
         self._peers = peers
         self._storage = storage
         self.partitions: dict[int, dict[tuple[int, int], bool]] = {}
-        """Bootstrapping partition → (peer, scheme) of each comparison so far → whether the peer's copy was complete."""
+        """For each bootstrapping partition, the (peer, scheme) pairs compared so far, and if that copy was complete."""
         self._suspect: dict[int, bool] = {}
         """The bootstrapping partitions that lack at most the last writes before a power failure."""
         self.without_source = False
@@ -65,7 +67,7 @@ class Bootstrap:
         """True while a bootstrapping partition is waiting for a replica that is reachable."""
         self._began_ms = 0.0
         self._empty_peers: dict[int, bool] = {}
-        """The peers that have reported an empty store. This node receives the same writes as they do from then on."""
+        """The peers that have reported an empty store, and so hold no earlier write that this node lacks."""
         self._compared: dict[int, bool] = {}
         """The partitions that were compared in this iteration of the event loop."""
         self._refusing: dict[int, bool] = {}
@@ -73,8 +75,7 @@ class Bootstrap:
         self.owing: dict[int, bool] = {}
         """The peers that have hints to deliver to this node."""
         self.held_back: dict[int, bool] = {}
-        """Partitions that may hold deleted values, and neither send nor accept records
-        (`node.tombstones.missed_collections`)."""
+        """Restored partitions that may hold deleted values, and exchange no records (`node.tombstones`)."""
         self.introduce: Callable[[int], None] = lambda peer: None
         """Asks a peer for the state of its store again. The answer goes to `on_state`."""
         self.wake: Callable[[], None] = lambda: None
@@ -134,7 +135,7 @@ class Bootstrap:
             self.wake()
 
     def release(self, partition: int) -> None:
-        """Let a partition that was held back take part in exchanges again."""
+        """Remove a partition from `held_back`, so that it takes part in anti-entropy again."""
         self.held_back.pop(partition, None)
         if partition in self.partitions:
             self.urgent = True
@@ -160,7 +161,7 @@ class Bootstrap:
 
     def on_state(self, peer: int, is_empty: bool, keeps_hints_for: list[int]) -> None:
         """Handle a peer's report on its store, which comes when it connects and when `introduce` asks for it."""
-        # Readers are not promised the latest writes of other regions.
+        # Hints in other regions do not delay reads, which never promise those regions' latest writes.
         if self._ports.number in keeps_hints_for and self._view.is_near(peer):
             if not self.owing:
                 self._ports.scheduler.call_later(OWING_INTERVAL_MS, self._ask_again)
@@ -186,14 +187,14 @@ class Bootstrap:
             self.introduce(peer)
 
     def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
-        """Record that this node has all movable records that `peer` has of a partition in scheme `n`.
+        """Record that this node has copied all that it can of a partition of scheme `n` from `peer`.
 
         `whole` is false if the peer is bootstrapping that partition too.
         """
         compared = self.partitions.get(partition)
         if compared is None:
             return
-        # A replica that a plan is still adding does not count as a source.
+        # A replica that a ring change is still adding may lack data, so it does not count as a source.
         placement = self._view.placements_of(n)[partition]
         if peer in placement.other_read_replicas or peer in placement.copies or not self._view.is_near(peer):
             compared[(peer, n)] = whole
@@ -250,7 +251,7 @@ class Bootstrap:
                 if placement.stores and placement.partners and not (awaited and awaited[0] not in out_of_reach):
                     sources = [peer for (peer, of), whole in compared.items() if of == n and whole]
                     lost = [*gone, *(peer for (peer, of), whole in compared.items() if of == n and not whole)]
-                    # A non-voting copy bootstraps within its region, because the voting region may be cut off.
+                    # A copy that takes no part in consensus bootstraps in its own region: others may be cut off.
                     replicas = placement.copies if self._ports.number in placement.copies else placement.read_replicas
                     missing = sources_awaited(replicas, sources, lost, out_of_reach, quorums)
                     if placement.far and not missing and not sources:  # Only other regions can still have the data.
@@ -266,8 +267,7 @@ class Bootstrap:
         return [peer for peer in self._view.other_numbers if not self._peers.usable(peer) or peer in self._refusing]
 
     def waits_for(self) -> list[int]:
-        """The unreachable members that some partition still awaits, after it has been compared with all reachable
-        ones."""
+        """The unreachable members that block the bootstrap of a partition for which nothing else is left to do."""
         if not self.partitions or not self._view.serves:
             return []
         out_of_reach = self._out_of_reach()

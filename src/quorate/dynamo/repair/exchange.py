@@ -1,13 +1,12 @@
 """An exchange: this node and one peer compare the partitions that they share, and each gets what it lacks.
 
-1. This node sends the roots of all its trees in one message. Writes in flight make some differ, so it compares those
-   again after `SETTLE_MS`.
+1. This node sends all its Merkle roots. Writes in flight make some differ, so it resends those after `SETTLE_MS`.
 2. For each partition that still differs, it descends the tree level by level to the leaves that differ.
 3. It lists the keys and digests that it holds in those leaves, one range at a time. The peer replies with its records
    that differ, and with the keys that it wants. Sending whole leaves could move megabytes for one value.
 
-A *transfer* takes the same steps for a partition that is bootstrapping, with larger replies and at the pace of
-`base.admission.transfers`.
+A *transfer* takes the same steps for a bootstrapping partition, with larger replies (`base.admission.transfers`). A
+partition has one tree for each *scheme* `n`: a group of buckets with the same replicas (`dynamo.ring.schemes`).
 
 Invariants: memory and the work in one iteration of the event loop are bounded, however large a partition is. A bad
 record holds up no other record, and a failure in one partition no other partition. A later exchange tries them again.
@@ -58,9 +57,9 @@ log = logging.getLogger(__name__)
 SETTLE_MS: Final = 1_000.0
 """The wait before differing roots are compared again. Most writes reach all replicas in this time."""
 FILL_SETTLE_MS: Final = 20.0
-"""The same wait for a transfer within a region, which would otherwise lose a second for each of its sources."""
+"""Replaces `SETTLE_MS` for a transfer within a region, which would otherwise lose a second for each peer."""
 FILL_SETTLE_PARTITIONS_MIN: Final = 256
-"""Smaller rings always wait `SETTLE_MS`: their partitions are so large that a needless scan costs more."""
+"""With fewer partitions, each is so large that a needless scan costs more than waiting `SETTLE_MS`."""
 FAR_LANES: Final = 32
 """The number of partitions compared concurrently with a peer in another region, where round trips are long."""
 FILL_LANES: Final = 4
@@ -69,7 +68,7 @@ LISTED_KEYS_MIN: Final = 16
 FAR_LOOKS: Final = 4
 """How often differing roots are compared again with a peer in another region, which writes take longer to reach."""
 EXCHANGE_TIMEOUT_MS: Final = 10_000
-"""The timeout of one request. It is long because the peer may have to wait for admission."""
+"""The timeout of one request. It is long because the peer may be throttling its background work."""
 
 _NUMBER_BYTES: Final = 9
 """The size of an encoded digest."""
@@ -181,7 +180,7 @@ class Exchange:
     def _shared(self, n: int) -> list[int]:
         """The partitions of scheme `n` that both nodes replicate, and that this exchange covers."""
         if self._storage.withholds_records():
-            return []  # Withheld records share their trees with all others.
+            return []  # The records that must not spread share their trees with all others.
         return [
             partition
             for partition, placement in enumerate(self._view.placements_of(n))
@@ -218,7 +217,7 @@ class Exchange:
         return 2 * trees.tree(partition, n).leaves.count(0) > self._leaf_count
 
     async def _lane(self, n: int, suspects: list[int], errors: list[Exception]) -> None:
-        """Repair one partition of `suspects` after another. Concurrent lanes share both lists."""
+        """Repair partitions from `suspects`, whose roots differ, one at a time. Concurrent calls share both lists."""
         while suspects and not any(isinstance(error, _ExchangeGivenUp) for error in errors):
             partition = suspects.pop(0)
             self.figures.differed += 1
@@ -275,7 +274,7 @@ class Exchange:
         keys_max = EXCHANGE_KEYS_MAX
         while leaves or every_leaf:
             after, used = await self._reconcile(found, leaves, after, limit, keys_max)
-            if found.is_transfer:  # Keys beyond the end of the answer were listed in vain.
+            if found.is_transfer:  # List fewer keys next time if the reply covered only a few.
                 keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))
             if after == limit:
                 break

@@ -47,9 +47,9 @@ class ExchangeResponder:
     def __init__(
         self, parts: Parts, delivers_to: Callable[[int], bool], is_incomplete: Callable[[int, int], bool]
     ) -> None:
-        """A peer that is receiving hints from this node (`delivers_to`) must come back later.
+        """`delivers_to(peer)` is true while hints are being sent to a peer, whose comparison is then postponed.
 
-        `is_incomplete(scheme, partition)` is true while this node's copy is bootstrapping.
+        `is_incomplete(n, partition)` is true while this node's copy is bootstrapping (`n`: see `dynamo.ring.schemes`).
         """
         self._parts = parts
         self._ports = parts.ports
@@ -146,7 +146,7 @@ class ExchangeResponder:
                 records.append((key, body))
                 size_bytes += len(key) + len(body)
                 if len(records) >= EXCHANGE_RECORDS_MAX and self._storage.values.may_have_pages(body):
-                    return False  # The peer has only a limited time to fetch the pages of a reply.
+                    return False  # Keep it short: the peer must still fetch these large values' pages in time.
             return size_bytes < bytes_max and len(records) < count_max
 
         scan = LeafScan(self._parts, message.n, message.partition, message.leaves, is_transfer)

@@ -29,10 +29,10 @@ See = Callable[[bytes, int, bytes], bool]
 
 
 class LeafScan:
-    """Scans some leaves of the tree of one partition and scheme."""
+    """Scans some leaves of one Merkle tree: that of `partition`, for the buckets that `n` selects by their replicas."""
 
     def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int], is_transfer: bool) -> None:
-        """A transfer has its own pace, and empty `leaves` then mean all leaves."""
+        """`is_transfer`: the scan serves a bootstrap. It is then paced separately, and empty `leaves` mean all."""
         self._ports = parts.ports
         self._load = parts.load
         self._storage = parts.storage
@@ -65,8 +65,7 @@ class LeafScan:
         return after
 
     def _chunk(self, after: bytes, upto: bytes, see: See) -> tuple[int, bytes, bool]:
-        """Read one chunk. Returns the number of records, the last key (empty at the end), and whether `see` wants
-        more."""
+        """Read one chunk. Returns the record count, the last key (empty at the end), and whether `see` wants more."""
         start, end = range_of_partition(self._partition)
         self._storage.commits.flush()
         leaves, leaf_count = self._leaves, self._storage.trees.leaf_count
@@ -93,8 +92,7 @@ class LeafScan:
         return count, b"", True
 
     def _bucket_of(self, key: bytes) -> tuple[bytes, bool]:
-        """The prefix that `key` shares with its bucket (empty if malformed), and whether that bucket is in this
-        tree."""
+        """The bucket's prefix of `key` (empty if malformed), and whether that bucket belongs to this tree."""
         trees = self._storage.trees
         if not is_storage_key(key, trees.partitions):
             return b"", False

@@ -4,8 +4,8 @@ A leaf is the XOR of the 64-bit digests of the records whose keys hash to it, an
 children. So a write changes one leaf and the root by `old digest XOR new digest`, and reads nothing. With hashes of
 hashes, it would have to recompute its leaf from all the keys in it. The sums resist accidents, not attackers.
 
-There is one tree for each partition and scheme. All trees of a scheme share the two lists of a `Forest`. Lists take
-about ten megabytes more than arrays, but save each write the conversions.
+There is one tree for each partition and *scheme*: a group of buckets with the same replicas (`dynamo.ring.schemes`). A
+`Forest` keeps a scheme's trees in lists, which take ten megabytes more than arrays, but are faster to update.
 
 Invariant: a key's leaf depends only on the key and the number of partitions.
 """
@@ -25,7 +25,7 @@ LEAVES_MIN: Final = 16
 LEAVES_MAX: Final = 1_024
 FAN_OUT: Final = 16
 _crc32: Final = crc32
-"""A final alias, which compiled code need not look up on each call."""
+"""A `Final` alias, which mypyc-compiled code need not look up on each call."""
 
 Update = Callable[[bytes, int], None]
 """Called as update(storage key, delta) when a record changes: `delta` = old digest XOR new digest (0: no record)."""
@@ -78,7 +78,7 @@ class Forest:
         self.roots[partition] ^= delta
 
     def tree(self, partition: int) -> HashTree:
-        """The tree of a partition as it is now: a copy, which later writes leave alone."""
+        """A snapshot of a partition's tree, which later writes do not change."""
         tree = HashTree(self.leaf_count)
         tree.leaves = self.leaves(partition)
         tree.root = self.roots[partition]

@@ -1,4 +1,4 @@
-"""The messages with which replicas compare their Merkle trees and exchange records."""
+"""The messages of anti-entropy. `n` selects the buckets by their replica placement (`dynamo.ring.schemes`)."""
 
 from __future__ import annotations
 
@@ -30,8 +30,7 @@ class TreeRootsReply(PeerReply, frozen=True, tag=19):
 
 
 class TreeRoots(PeerRequest, frozen=True, tag=18):
-    """Asks a peer to compare the roots of the trees of scheme `n`. `roots` has 8 big-endian bytes for each
-    partition."""
+    """Asks a peer to compare the Merkle roots of `partitions`. `roots` has 8 big-endian bytes for each."""
 
     n: Count
     partitions: Partitions
@@ -106,4 +105,4 @@ class LeafKeys(PeerRequest, frozen=True, tag=22):
 
 
 class FillKeys(LeafKeys, frozen=True, tag=170):
-    """A `LeafKeys` for a partition that the sender is bootstrapping. Empty `leaves` mean all."""
+    """A `LeafKeys` for a partition that the sender is bootstrapping. Empty `leaves` mean all leaves."""

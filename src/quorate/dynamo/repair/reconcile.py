@@ -37,8 +37,7 @@ class Comparison:
 
 
 def check_listing(entries: Sequence[Entry], after: bytes, upto: bytes) -> None:
-    """Raise `PeerError` unless the keys of `entries` ascend, with `after` < key ≤ `upto`. An empty `upto` is no
-    bound."""
+    """Raise `PeerError` unless the keys of `entries` ascend, with `after` < key ≤ `upto` (empty: no upper bound)."""
     last = after
     for key, _ in entries:
         if key <= last:

@@ -1,11 +1,12 @@
-"""Keeps this node's hash trees exact on every write, and rebuilds them when they may not be.
+"""Keeps this node's Merkle trees exact on every write, and rebuilds them when they may not be.
 
 A partition is not *ready* after an unclean stop or damage. Its trees are then emptied, and a background *walk* over its
 records fills them again. A concurrent write updates a tree only if the walk has passed its key. A damaged record counts
 as absent, but its digest is unknown and cannot be taken out of the tree, so finding one causes a rebuild.
 
-When a plan changes the n of buckets, their records belong in other trees. Whole forests are then renamed or added
-together, which reads nothing. The records of single buckets are *moved*, in the partitions that hold any.
+Buckets with the same replicas form a *scheme* `n` (`dynamo.ring.schemes`), and share a *forest*: one tree for each
+partition. When a scheme changes, whole forests are renamed or combined, which reads nothing. If only some of its
+buckets change, their records are *moved* between the trees.
 
 Invariant: a ready tree equals the result of a scan that includes queued writes and excludes damaged records.
 """
@@ -64,14 +65,12 @@ class Trees:
         self.partitions = view.ring.partitions
         self.leaf_count = leaves_per_partition(self.partitions)
         self._unhashed: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
-        """Partition that is being rebuilt → the last storage key that the walk has read. They are walked in this
-        order."""
+        """The partitions to rebuild, in order, each with the last storage key that the walk has read."""
         self._damaged: dict[bytes, None] = {}
-        """The storage keys of damaged records that are in no tree, oldest first. Forgetting one only costs a
-        rebuild."""
+        """The keys of damaged records, which are in no tree, oldest first. Forgetting one only costs a rebuild."""
         self._walking = False
         self._costly = True
-        """True if the last step found records. A step after an empty one needs no admission."""
+        """True if the last step found records. Only then is the next step charged to the background budget."""
         self._moving: dict[int, None] = {}
         """The partitions in which records have yet to be moved to the trees of another scheme."""
         self._moved: dict[bytes, Scheme] = {}
@@ -272,7 +271,7 @@ class Trees:
             self._ports.scheduler.call_soon(self._walk)
 
     def _walk(self) -> None:
-        """Take one step of the moves and rebuilds, with as many records as are admitted."""
+        """Take one step of the moves and rebuilds, with as many records as the budget for background work allows."""
         if self._read_only_mode.broken:
             self._ports.scheduler.call_later(DISK_RETRY_MS, self._walk)
             return
@@ -302,8 +301,7 @@ class Trees:
         self._walk_soon()
 
     def _walk_on(self, partition: int, limit: int) -> int:
-        """Add up to `limit` more records of a partition to its trees. Returns their number, or `limit` if more
-        follow."""
+        """Add up to `limit` records of a partition to its trees. Returns their count, or `limit` if more follow."""
         walked = self._unhashed[partition]
         begin = walked + b"\x00" if walked else partition.to_bytes(2, "big")
         digests, last = self._digests(begin, (partition + 1).to_bytes(2, "big"), limit)
@@ -317,8 +315,7 @@ class Trees:
         return len(digests)
 
     def _move(self, partition: int) -> int:
-        """Move the records of the buckets in `_moved` to their new trees, in one partition. Returns how many were
-        read."""
+        """Move one partition's records of the buckets in `_moved` to their new trees. Returns how many were read."""
         count = 0
         moved = {one: holder for bucket, holder in self._moved.items() for one in bucket_prefixes(partition, bucket)}
         for prefix, holder in moved.items():
@@ -339,8 +336,7 @@ class Trees:
         return any(key.startswith(prefix) for key in self._damaged)
 
     def _digests(self, begin: bytes, end: bytes, limit: int) -> tuple[dict[bytes, int], bytes]:
-        """The digests of up to `limit` records by storage key, and the last key read (empty at the end of the
-        range)."""
+        """The digests of up to `limit` records by storage key, and the last key read (empty if the range has ended)."""
         digests: dict[bytes, int] = {}
         size_bytes = 0
         last = b""
@@ -349,7 +345,7 @@ class Trees:
             if len(digests) >= limit or size_bytes >= STEP_BYTES_MAX:
                 upto = last + b"\x00"
                 break
-            # Early releases may have stored malformed keys. They are in no tree, and the sweep reports them.
+            # Early releases may have stored malformed keys. They are in no tree; `node.tombstones.sweep` reports them.
             digests[key] = self._digest(key, stored) if is_storage_key(key, self.partitions) else 0
             size_bytes += len(stored)
             last = key

@@ -1,7 +1,7 @@
 """Bucket properties: N, R and W, conflict handling, TTL and durability.
 
-Properties are cluster metadata, and share the ring's version. Clients do not send them, so all clients of a bucket get
-the same behaviour.
+Properties are cluster metadata, and share the ring's version, so all clients of a bucket get the same behaviour. A
+change that moves data runs in stages, as a *plan* (`transition`).
 
 Only what an operator has set is stored (`BucketSettings`). Everything else follows the cluster's defaults, and the
 default N follows the number of hosts. That N rises automatically as hosts join, but only an operator can lower it.
@@ -114,8 +114,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return max(self.r, self.n - self.w + 1) if 2 * self.w > self.n else self.r
 
     def becoming(self, after: BucketProperties) -> dict[str, Any]:
-        """Return these properties as a document. If the current plan changes them to `after`, the field `becomes` shows
-        how."""
+        """Return these properties as a dict. If a plan is changing them to `after`, `becomes` has the new values."""
         document: dict[str, Any] = msgspec.to_builtins(self)
         if after != self:
             document["becomes"] = {"n": after.n, "r": after.r, "w": after.w}
@@ -232,7 +231,7 @@ class BucketTable(msgspec.Struct, frozen=True):
         return table
 
     def with_quorums_of(self, other: BucketTable, several_regions: bool = False) -> BucketTable:
-        """Return this table with the n, r, w and regions of `other`, the table from before a plan.
+        """Return the table that applies until a plan ends: this one, with the n, r, w and regions of the old `other`.
 
         Some buckets also keep their old `conflicts`: the one that the plan converts, and any that becomes
         `conflicts=none` while a majority of its replicas may lack a write or several regions store it.

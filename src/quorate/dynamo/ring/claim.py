@@ -54,11 +54,9 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
 
 
 def quotas(members: Sequence[Member], partitions: int, held: Mapping[int, int]) -> dict[int, int]:
-    """Return the number of tokens that each member should own: its share by weight, rounded so that all sum to
-    `partitions`.
+    """Return how many tokens each member should own: its share by weight, rounded so that all sum to `partitions`.
 
-    `held` is what each member owns now. Members that would otherwise have to give up one more token are rounded up
-    first.
+    `held` is what each member owns now. Members that would otherwise lose a token are rounded up first.
     """
     weight = sum(member.weight for member in members)
     quota = {member.number: partitions * member.weight // weight for member in members}
@@ -84,8 +82,7 @@ def given_places(previous: Sequence[int], quota: Mapping[int, int], n: int) -> l
 
 
 def _evenly_given(previous: Sequence[int], surplus: Mapping[int, int], held: Mapping[int, int], n: int) -> list[int]:
-    """Choose `surplus[m]` tokens of each member m, by dividing the ring into equal arcs and taking one token from
-    each."""
+    """Choose `surplus[m]` tokens of each member m: divide the ring into equal arcs, and take one token from each."""
     left = dict(surplus)
     overdue = dict.fromkeys(surplus, 0.0)
     arcs = sum(surplus.values())

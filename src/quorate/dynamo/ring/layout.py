@@ -93,8 +93,7 @@ class Layout:
         return [self._host[number] for number in owned], [self._zone[number] for number in owned]
 
     def _crowding(self, place: int) -> int:
-        """Return the crowding at `place`. It is cached, because a plan evaluates the same few sequences of owners
-        thousands of times."""
+        """Return the crowding at `place`. It is cached, because the same sequences of owners recur very often."""
         owners, reach = self.owners, self._reach
         if reach <= place < len(owners) - reach:
             around = tuple(owners[place - reach : place + reach + 1])

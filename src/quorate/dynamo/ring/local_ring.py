@@ -23,7 +23,7 @@ class LocalRing:
 
     @property
     def position(self) -> tuple[int, int]:
-        """Orders rings: the number of forced changes so far, then the version."""
+        """The sort key of this ring: how often an operator has forced a ring (`quorate force`), then its version."""
         return 0, self.view.version
 
     @property
@@ -44,4 +44,4 @@ class LocalRing:
             go_on()
 
     def ask(self, member: int, wanted: int = 0) -> None:
-        """Request the newer ring that `member` has. A fixed ring has no use for it."""
+        """Request the newer ring that `member` has. It does nothing here, because this ring never changes."""

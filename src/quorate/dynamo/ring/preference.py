@@ -40,8 +40,7 @@ class PreferenceList(msgspec.Struct, frozen=True, gc=False):
     """The members that serve one partition, by number."""
 
     replicas: Replicas
-    """The replicas, starting with the partition's owner. There are fewer than n only if the cluster has fewer
-    members."""
+    """The replicas, starting with the partition's owner. Fewer than n only if the cluster has fewer members."""
     fallbacks: tuple[int, ...]
     """All other members, in the order in which they stand in for an unreachable replica."""
 

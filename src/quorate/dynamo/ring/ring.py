@@ -1,7 +1,8 @@
 """The ring: an immutable, versioned value that says which member owns each partition.
 
-The 16,384 hash slots are divided into Q equal partitions. Each partition is one token, owned by one member (the paper's
-strategy 3, §6.2). A partition's preference list starts at its token and walks clockwise (`preference`).
+A key hashes to one of 16,384 slots, and the slots are divided into Q equal partitions
+(`dynamo.quorum.jobs.partition_of`). Each partition is one token, owned by one member (the paper's strategy 3, §6.2). A
+partition's preference list starts at its token and walks clockwise (`preference`).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Ring(msgspec.Struct, frozen=True):
     members: Members
     owners: Owners
     further: FurtherOwners = {}
-    """The owners in each region after the first. `owners` covers the first region."""
+    """With several regions, each has its own owners. `owners` is the first region's, and these are the rest."""
 
     @property
     def partitions(self) -> int:

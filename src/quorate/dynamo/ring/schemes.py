@@ -1,8 +1,8 @@
-"""Quorums, and the *schemes* that group buckets with the same placement.
+"""Quorums, and *schemes*: integers that group the buckets whose replicas are placed alike.
 
 Buckets with the same N have the same replicas for each partition, so they share preference lists and Merkle trees. In a
-steady cluster with one region, a bucket's scheme is simply its N. Otherwise the scheme also encodes the bucket's
-regions, and both the old and the new value of whatever a plan changes.
+steady cluster with one region, a bucket's scheme is simply its N. Otherwise it also encodes the bucket's regions, and
+the values before and after a running *plan*, which is a staged change of the ring (`transition`).
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from quorate.base.limits import REGIONS_MAX, REPLICAS_MAX
 ALL: Final = 0
 """The bit set that means "every region". Other sets have one bit for each region."""
 TOGETHER: Final = 1 << REGIONS_MAX
-"""A flag in a set of regions: their replicas form a single group, and a majority of that group decides."""
+"""A flag in a set of regions: their replicas vote as one consensus group, instead of one quorum in each region."""
 
 
 Scheme = int
-"""Identifies a placement of keys. `scheme_of` builds it."""
+"""Identifies the buckets that have the same replicas for every partition. `scheme_of` builds it."""
 _SHIFT: Final = 8
 _COPIED: Final = 1 << 2 * _SHIFT - 1
-"""The flag for non-voting copies. It uses a spare bit of N, because a stored scheme has only four bytes."""
+"""The bit of a scheme that `is_copied` tests. It is a spare bit of N, because a stored scheme has only four bytes."""
 
 assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
 
@@ -35,7 +35,7 @@ def scheme_of(
     """Return the scheme of buckets that have `before` replicas before a plan and `after` replicas after it.
 
     `regions_before` and `regions_after` are bit sets of the regions that store the buckets. `copied` means that the
-    other regions keep non-voting copies on both sides.
+    other regions keep non-voting copies, both before and after.
     """
     count = before if before == after else before << _SHIFT | after
     regions = regions_after if regions_before == regions_after else regions_before << _SHIFT | regions_after
@@ -43,7 +43,7 @@ def scheme_of(
 
 
 def is_copied(scheme: Scheme) -> bool:
-    """True if the regions that do not vote on these buckets keep non-voting copies of them."""
+    """True for `conflicts=none` buckets whose other regions keep copies that take no part in consensus."""
     return bool(scheme & _COPIED)
 
 
@@ -100,8 +100,7 @@ class Quorum(msgspec.Struct, frozen=True):
         return self.r + self.w > self.n
 
     def bootstrapped_min(self, after: int) -> int:
-        """Return how many of the `after` new replicas must have bootstrapped before a plan may switch to this
-        quorum."""
+        """How many of the `after` replicas must hold the data before a plan may switch to this quorum."""
         return min(after, max(after - self.r + 1, self.w))
 
 
@@ -129,6 +128,5 @@ def sources_awaited(
 
 
 def sources_needed(before: Sequence[int], living: Sequence[int], quorum: Quorum) -> int:
-    """Return how many `living` replicas it takes to intersect every write quorum of `before`: N − W + 1, or all of
-    them."""
+    """How many `living` replicas intersect every write quorum of `before`: N − W + 1, or all if there are fewer."""
     return min(max(1, len(before) - quorum.before.w + 1), len(living))

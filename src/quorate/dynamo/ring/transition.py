@@ -36,13 +36,12 @@ class Stage(IntEnum):
 
 
 class Side(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The members and owners before a plan, or after it. `owners[p]` is the number of the member that owns partition
-    p."""
+    """The members and owners before or after a plan. `owners[p]` is the number of the member that owns partition p."""
 
     members: Members
     owners: Owners
     further: FurtherOwners = {}
-    """The owners in each region after the first."""
+    """The owners in each region after the first, as in `Ring.further`."""
 
 
 class Transition(msgspec.Struct, frozen=True):
@@ -52,18 +51,16 @@ class Transition(msgspec.Struct, frozen=True):
     """The plan's id."""
     stage: Stage
     began: Count
-    """The first ring version of the stage READ_OLD. A replica reports that it has bootstrapped for this version, which
-    identifies the plan."""
+    """The ring version at which READ_OLD began. It identifies the plan when replicas report their bootstrap."""
     since: Count
     """The first ring version of the current stage."""
     before: Side
     after: Side
     stopped: Numbers = []
-    """The members that the operator has declared permanently lost. The plan does not wait for them, and gives up data
-    that only they hold."""
+    """The members that the operator has declared lost. The plan does not wait for them, or for data only they hold."""
     fills_next_first: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if a region that becomes a bucket's first region must bootstrap from the previous first one, which alone
-    knows every pop (`node.leases.first_region`). Not encoded otherwise."""
+    """True if the plan changes which region serialises a bucket's pops (`node.leases.first_region`). The new one must
+    then bootstrap from the old one, which alone has seen every pop."""
 
     @property
     def reads_before(self) -> bool:

@@ -12,8 +12,7 @@ from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
 
 BALANCE_TOLERANCE = 0.05
-"""The fraction by which a member's tokens may differ from its fair share. A difference of one token is always
-allowed."""
+"""The fraction by which a member's tokens may differ from its fair share. One token more or less is always allowed."""
 MEMBER_NUMBER_MAX = (1 << 16) - 1
 """A member's number takes 16 bits of an actor's id in version vectors."""
 
@@ -60,8 +59,7 @@ def check_members(members: Sequence[Member]) -> None:
 
 
 def check_ring(ring: Ring, n: int) -> None:
-    """Raise `CallerError` unless `ring` is balanced, and puts each partition's `n` replicas on as many hosts as
-    possible."""
+    """Raise `CallerError` unless `ring` is balanced, and spreads `n` replicas over as many hosts as possible."""
     check_replicas(n)
     check_members(ring.members)
     check_partitions(ring.partitions, len(ring.members))

@@ -63,7 +63,7 @@ class Placement:
         self.partners = self.other_write_replicas
         """The members with which this node compares the partition's Merkle tree."""
         self.healthy_plan: Any = None
-        """Caches the targets of a put while all replicas are healthy (`dynamo.quorum.put_plan`)."""
+        """Caches the `PutPlan` that puts use while all replicas are healthy (`dynamo.quorum.put_plan`)."""
         self.sides: tuple[Replicas, ...] = ()
         """The replicas before and after a membership change, or empty if they are the same. A write needs W of each."""
 
@@ -75,13 +75,13 @@ class Placement:
         self.far: tuple[Replicas, ...] = ()
         """The replicas in each other region. They receive a write after the local replicas."""
         self.copies: Replicas = ()
-        """The members in this node's region that keep a non-voting copy of a `conflicts=none` bucket."""
+        """The members in this region that copy a `conflicts=none` bucket, but take no part in its consensus."""
         self.first_sides: tuple[Replicas, ...] = ()
-        """The replicas in the bucket's first region, for each side, if several regions store the partition."""
+        """For each side, the replicas in the first of the bucket's regions. Empty unless several regions store it."""
         self.spans_regions = False
         """True if the read replicas are in more than one region."""
         self.hands_over = False
-        """True while a change moves the partition's clients from one region's replicas to another's."""
+        """True while a ring change moves the partition's requests from one region's replicas to another's."""
 
 
 class BucketView:
@@ -123,7 +123,7 @@ class BucketView:
         """The number of replicas that can acknowledge a write."""
         self.strict = properties.strict
         self.converting = False
-        """True while the bucket is being prepared for another value of `conflicts`."""
+        """True while a change of the bucket's `conflicts` setting is under way (`node.buckets.conversion`)."""
         self.read_only = properties.read_only is True
         self.every_region = properties.every_region is True
         """True if a write is acknowledged only when every region has stored it."""
@@ -160,11 +160,11 @@ class BucketView:
         return tuple([min(w, len(side)) for side in placement.sides])
 
     def w_again(self, w: int, before: BucketView) -> int:
-        """Return W for a write that restarts under this view, and that used `w` under the older view `before`."""
+        """W for a write that restarts after a ring change. It used `w` under the bucket's older view, `before`."""
         return self.w if w == before.w else min(w, self.n_max)
 
     def r_again(self, r: int, before: BucketView) -> int:
-        """Return R for a read that restarts under this view, and that used `r` under the older view `before`."""
+        """R for a read that restarts after a ring change. It used `r` under the bucket's older view, `before`."""
         return self.r if r == before.r else min(r, self.n)
 
 
@@ -227,11 +227,11 @@ class ClusterView:
         return self.bucket_of(key).placement_of(key)
 
     def placements_of(self, scheme: Scheme) -> list[Placement]:
-        """Return the placement of every partition under `scheme`, or an empty list if no bucket has that scheme."""
+        """Each partition's placement for the buckets with `scheme` (usually their N; see `schemes`). Empty if none."""
         return self._placements.get(scheme, [])
 
     def quorums_read(self, scheme: Scheme) -> list[Quorum]:
-        """Return the quorums of the buckets that have `scheme`, as they apply to the side that is read."""
+        """The N, R and W by which the buckets with `scheme` (see `schemes`) are currently read."""
         return [self._on_read_side(quorum) for quorum in self.quorums if quorum.scheme == scheme]
 
     def named(self) -> dict[bytes, BucketView]:

@@ -1,9 +1,9 @@
 """Data versioning (the paper's §4.4): how writes are ordered, merged and stored on one replica.
 
 Read `record_types` and `dotted_version_vectors` first, then `new_versions` (a put) and `records` (a replica's merge).
-`values` is the interface through which a full node adds other kinds of values. Invariants:
+`values` is the interface through which the package `node` adds other kinds of values. Invariants:
 
-- No dot is ever issued twice (`actor`, `epochs`).
+- Each write has an id, its *dot*, and no dot is ever issued twice (`actor`, `epochs`).
 - A write replaces only versions that its writer or its coordinator has seen. Concurrent writes become siblings.
 - Replicas that have received the same writes hold the same bytes, in whatever order the writes arrived.
 

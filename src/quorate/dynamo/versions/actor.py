@@ -1,21 +1,20 @@
-"""Actors: the names under which a store issues dots. They ensure that no dot is ever issued twice.
+"""Actors: the names under which a node appears in version vectors. They keep each write's *dot* (actor, counter)
+unique.
 
-An actor is a member's number and an *epoch*. Beside each record, the store keeps a *marker*: the oldest of its actors
-that it can *vouch* for, meaning that the record's clock covers every write to this key by that actor and all later
-ones. A put may continue those actors. Otherwise the store mints a new epoch, which becomes the marker. It cannot vouch
-if:
-- it holds no record of the key (a wiped disk, a dropped partition, a damaged record);
+A node that has lost a record would count from 1 again, so it must then write as a new actor. An actor is a member's
+number and an *epoch*, a number that only grows. Beside each record, the store keeps a *marker*: its oldest actor for
+which the record is known to cover every write to the key, by that actor and all later ones. A put may reuse those
+actors. It takes (*mints*) a new epoch, which becomes the marker, if:
+- the store holds no record of the key (a wiped disk, a dropped partition, a damaged record);
 - the record came only by replication, and so has no marker;
-- the marker's epoch is below the *floor*, which rises after a crash that may have lost writes;
+- the marker's epoch is below the *floor*, the first epoch since a crash that may have lost writes;
 - a peer's record or a context covers writes by those actors that the local record lacks (`remembers`).
 
 The last rule also separates several records of one key on one store, such as hints for different replicas.
 
-A put does not continue an actor that has a sibling which the writer has not seen: the context in the reply would cover
+A put does not reuse an actor that has a sibling which the writer has not seen: the context in the reply would cover
 that sibling. It takes another actor (`unobstructed`). So each sibling is its actor's latest write, and a store adds no
 more entries to a clock than the key had siblings at one time.
-
-A member's epochs only grow. They are reserved on disk before use, so a crash can waste epochs but not repeat one.
 
 Rejected: an epoch stored with each key, which would be lost with the key; random epochs, which allow no floor.
 """
@@ -63,10 +62,7 @@ def epoch_of(actor: Actor) -> int:
 
 
 def vouches(local_actor: Actor, floor_epoch: int, member: int) -> bool:
-    """True if the store of `member` may continue as `local_actor`, a record's marker (0: none).
-
-    `floor_epoch` is the first epoch since the store may last have lost writes.
-    """
+    """True if `member` may reuse `local_actor`, a record's marker (0: none): it is its own, and not below the floor."""
     return local_actor >> EPOCH_BITS == member and local_actor & EPOCH_MASK >= floor_epoch and local_actor != 0
 
 
@@ -83,7 +79,7 @@ def remembers(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
 
 
 def unobstructed(marker: Actor, record: Record, seen: VersionVector) -> Actor:
-    """The marker, or a later actor of this store, that has no write in `record` beyond `seen`. 0 if there is none."""
+    """An actor that a put may reuse: the marker or a later one with no write in `record` beyond `seen`. 0 if none."""
     obstructed = [s.actor for s in record.siblings if end_of_block(seen.get(s.actor, 0)) < s.counter]
     if record.elements:
         obstructed += [
@@ -115,7 +111,7 @@ def first_epoch(wall_ms: int, random_bits: int) -> int:
 
 
 class EpochCounter:
-    """Counts a node's epochs. The caller stores each reserved ceiling durably before it mints below it."""
+    """Hands out a node's epochs, up to a *ceiling* that is stored first, so that a crash cannot repeat one."""
 
     def __init__(self, member: int, next_epoch: int) -> None:
         """`next_epoch` is the last durable ceiling, or `first_epoch` for a new store."""
@@ -125,7 +121,7 @@ class EpochCounter:
 
     @property
     def next_epoch(self) -> int:
-        """The epoch that will be minted next."""
+        """The epoch of the next new actor."""
         return self._next
 
     @property

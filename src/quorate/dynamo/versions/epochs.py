@@ -1,12 +1,13 @@
-"""Keeps a store's epoch counter (`actor`) on disk, so that no crash or restored copy makes it repeat an epoch.
+"""Keeps the epoch counter on disk. Each *epoch* gives this node a new name in version vectors (`actor`).
 
-The store reserves a block of epochs with an fsync before it uses the first, and resumes above that block after a
-restart. A new store or an old copy cannot know what was reserved since, so the counter also starts no lower than the
-wall clock (`first_epoch`). If the stored counter is damaged, the node refuses to start.
+No crash or restored copy may repeat an epoch. So the store reserves a block of epochs with an fsync before it uses the
+first, and resumes above that block's end, the *ceiling*. An old copy cannot know what was reserved since, so the
+counter also starts no lower than the wall clock (`first_epoch`). If the stored counter is damaged, the node refuses to
+start.
 
-The *floor* is the oldest epoch that the store vouches for. It rises when the store opens and may have lost writes:
-after a power failure, or if it is a copy. If only the peers can tell whether it is a copy, the floor rises until they
-have confirmed that it is not.
+The *floor* is the oldest epoch under which the node may still write. It rises when the store opens and may have lost
+writes: after a power failure, or if it is a copy. If only the peers can tell whether it is a copy, the floor rises
+until they have confirmed that it is not.
 """
 
 from __future__ import annotations
@@ -62,8 +63,7 @@ class Epochs:
         self._counter = EpochCounter(member, self.born)
 
     def _judge(self, report: OpenReport, ceiling: int) -> None:
-        """Raise the floor if this store may have lost writes. Write it now, because the next fsync erases the
-        evidence."""
+        """Raise the floor if writes may be lost. Store it now, because the next fsync erases the signs of the loss."""
         if report.may_have_lost_writes or report.witness == Witness.DISAGREES:
             self.floor, self._former_floor = self.born, 0
         elif report.witness == Witness.SILENT:
@@ -87,7 +87,7 @@ class Epochs:
         return self._counter.mint()
 
     def vouch(self) -> None:
-        """Trust the old markers again: the peers have confirmed that this store is not an old copy."""
+        """Lower the floor to its former value: the peers have confirmed that this store is not an old copy."""
         if self._former_floor:
             self.floor, self._former_floor = self._former_floor, 0
             try:
@@ -96,7 +96,7 @@ class Epochs:
                 self._on_failure(error)
 
     def distrust(self, known_epoch: int) -> int:
-        """Trust no marker, and skip all epochs that may have been used. Returns the next epoch.
+        """Raise the floor, and skip all epochs that may have been used. Returns the next epoch.
 
         Call this when the store turns out to be an old copy: a peer has seen it use `known_epoch`.
         """
@@ -108,8 +108,7 @@ class Epochs:
         return above
 
     def pass_over(self, known_epoch: int, done: Callable[[], None]) -> None:
-        """Skip the epochs that another cluster's member with the same number may have used: at least up to
-        `known_epoch`.
+        """Skip past `known_epoch`, which another cluster's member with the same number may have used.
 
         A restore calls this before it stores that cluster's records. The old epochs stay in use until `done` is called,
         so no put waits for the disk. `done` is also called if the disk fails.

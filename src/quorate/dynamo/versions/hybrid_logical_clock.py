@@ -32,8 +32,7 @@ class HybridLogicalClock:
     def tick(self, wall_ms: int, after: int = 0) -> int:
         """A time for a new write: later than `after`, which its writer has seen, and than all earlier ticks.
 
-        If `after` is beyond the trusted skew, the result follows it directly, and the clock does not move. Two such
-        writes may get the same time.
+        If `after` is over `skew_max_ms` ahead, this returns `after` + 1 and leaves the clock alone, so times can tie.
         """
         time = wall_ms << LOGICAL_BITS
         if time <= self._last:
@@ -47,8 +46,7 @@ class HybridLogicalClock:
         return time
 
     def observe(self, time: int, wall_ms: int) -> bool:
-        """Advance the clock to a peer's `time`. Returns False, and changes nothing, if that is beyond the trusted
-        skew."""
+        """Advance the clock to a peer's `time`. Returns False instead if that is over `skew_max_ms` ahead."""
         if time >> LOGICAL_BITS > wall_ms + self.skew_max_ms:
             return False
         self._last = max(self._last, time)

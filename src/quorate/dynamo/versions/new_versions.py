@@ -1,7 +1,8 @@
-"""The coordinator's part of a put: it gives the write a dot and a time, and builds the new record.
+"""The coordinator's part of a put: it gives the write a dot (actor, counter) and a time, and builds the new record.
 
 A put with a context replaces the siblings that the context covers. A put without one, and every put in a
-last-write-wins bucket, replaces all that the coordinator holds.
+last-write-wins bucket, replaces all that the coordinator holds. A record's *marker* is the oldest actor that this node
+may reuse for it without repeating a dot (`actor`).
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def limit_siblings(old: Record | None, new: Record) -> None:
 
 
 class NewVersions:
-    """Makes the versions that this node coordinates. `node.versions.new_versions` has a full node's subclass."""
+    """Creates the versions of the puts that this node coordinates. `node.versions.new_versions` extends it."""
 
     def __init__(self, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock) -> None:
         self._member = member
@@ -92,7 +93,7 @@ class NewVersions:
     def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
         """The actor for a put that replaces `replaced` (None: everything), and the record's new marker.
 
-        Pass 0 as `marker` if this store cannot vouch for it.
+        Pass 0 as `marker` to force a new actor.
         """
         if record is None or not marker:
             marker = self._epochs.mint()

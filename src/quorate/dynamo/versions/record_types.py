@@ -1,8 +1,10 @@
 """What a replica stores for a key (`Record`, `Sibling`), and what a client has seen of it (`Context`).
 
 The first fields of each struct are the paper's. The later ones serve features in `node/`, and can be skipped at a first
-reading. Structs are encoded as arrays, so the order of their fields is part of the stored format. They have a module of
-their own because compiled modules cannot define structs.
+reading. Structs are encoded as arrays, so the order of their fields is part of the stored format.
+
+All attempts at one write share an *operation id*. A write that replaces one attempt *ends* that operation: it lists the
+id, and readers ignore the other attempts (`node.retries.attempts`).
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ from quorate.storage.element_types import (
 )
 
 Actor = Annotated[int, Meta(ge=1)]
-"""The name under which a store issues dots: its member number (16 bits) and an epoch (48 bits). See `actor`."""
+"""A node's name in version vectors: its member number (16 bits) and a serial number (48 bits). See `actor`."""
 
 Counter = Annotated[int, Meta(ge=1, le=COUNT_MAX)]
 
@@ -44,11 +46,11 @@ Ended = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_CEILING)]
 VALUE: Final = 0
 TOMBSTONE: Final = 1
 BLIND: Final = 1
-"""A flag in `kind`: the value was written without a context. It is never added to a bare `VALUE`."""
+"""A flag in `Sibling.kind`: the value was written without a context. Never set alone, since 1 means `TOMBSTONE`."""
 BY_BUCKET: Final = 2
-"""A step in `kind`: the expiry comes from the bucket's TTL. It is added again when a shorter bucket TTL applies."""
+"""Added to `Sibling.kind` if the expiry comes from the bucket's TTL, and again when a shorter bucket TTL applies."""
 EXPIRY_CHANGED: Final = 1 << 8
-"""A step in `kind` for each change of the value's expiry by a client. Of two copies, the higher `kind` wins."""
+"""Added to `Sibling.kind` each time a client changes the expiry. Of two copies of a value, the higher `kind` wins."""
 KIND_MAX: Final = 1 << 62
 """An upper bound that no real value's `kind` reaches."""
 
@@ -64,19 +66,18 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
     """Empty means application/octet-stream."""
     kind: Annotated[int, Meta(ge=0, le=KIND_MAX)] = VALUE
-    """`TOMBSTONE`, or for a value the sum of `VALUE`, `BLIND`, and steps of `BY_BUCKET` and `EXPIRY_CHANGED`."""
+    """`TOMBSTONE`, or for a value the sum of `VALUE`, `BLIND`, and multiples of `BY_BUCKET` and `EXPIRY_CHANGED`."""
     expiry_ms: Count = 0
     """The Unix time at which the value expires; 0: never. A tombstone whose `time` is backdated keeps its real time
     here (`node.buckets.conversion_rules`)."""
     operation: Hash = 0
     """The client's operation id, or 0. Siblings with the same id are attempts at one write."""
     ended: Ended = ()
-    """Operations whose other attempts must be ignored (`node.retries.attempts`): retried writes that this one has
-    replaced, directly or indirectly, and its own if it is a retry. `node.versions.losers` and `node.retries.retention`
-    add flags."""
+    """The operations that this write ends: retried writes that it has replaced, directly or indirectly, and its own if
+    it is a retry. Some entries are flags instead (`node.versions.losers`, `node.retries.retention`)."""
     deleted: Operations = ()
-    """Read this through `ends`, `origin` and `stamp`. Tombstones and values use it for different things, because
-    another field would change the encoding of every record."""
+    """Holds part of `ends` in a tombstone, and `origin` and `stamp` in a value. A separate field would change the
+    encoding of every record."""
 
     @property
     def dot(self) -> Dot:
@@ -84,12 +85,12 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def origin(self) -> tuple[int, ...]:
-        """Identifies the write whose expiry this value has kept (`node.expiry.origins`). Empty if it has its own."""
+        """For an edit that keeps the TTL, such as APPEND: the write at which that TTL began (`node.expiry.origins`)."""
         return () if self.kind == TOMBSTONE else self.deleted[:2]
 
     @property
     def stamp(self) -> tuple[int, ...]:
-        """The two times that order changes of a kept expiry (`node.expiry.origins.Stamp`). Empty if it has none."""
+        """Two times that order concurrent TTL changes of such an edit (`node.expiry.origins.Stamp`). May be empty."""
         return self.deleted[2:] if self.kind != TOMBSTONE and len(self.deleted) == 4 else ()
 
     def with_origin(self, origin: tuple[int, ...], stamp: tuple[int, ...]) -> Sibling:
@@ -98,8 +99,7 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def ends(self) -> tuple[int, ...]:
-        """All operations that this write has ended. A tombstone also ends those whose values it has replaced
-        directly."""
+        """All operations that this write ends. For a tombstone, that includes those of the values that it deleted."""
         return self.ended + self.deleted if self.kind == TOMBSTONE else self.ended
 
 
@@ -129,18 +129,18 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     key_hash: Hash = 0
     """The hash of the key that the context belongs to, or 0 if that is unknown."""
     ended: Ended = ()
-    """The entries of `Sibling.ended` in what was read. A put with this context carries them on."""
+    """The `Sibling.ended` entries of the siblings that were read. A put with this context inherits them."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
-    """How much of each counter shard was read. A put with this context resets that much (`node.crdt.sums`)."""
+    """How much of each node's share of a counter was read. A put with this context subtracts that."""
     shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None
-    """The actors of the siblings that were read; None: all actors. The other writes in `clock` had been overwritten, so
-    the context does not cover their second rounds."""
+    """The actors of the siblings that were read; None: all actors. Other writes in `clock` were already overwritten. If
+    their coordinator writes them again (`node.plain.second_round`), this context does not cover that."""
     operations: Operations = ()
     """The operation ids of the siblings that were read. A put with this context also ends their other attempts."""
     since: Count = 0
-    """If the key has elements: writes before this time had expired, and a put leaves them (`node.expiry.unread`)."""
+    """For a collection or counter: writes before this time had expired, so a put keeps them (`node.expiry.unread`)."""
     unread: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] = ()
-    """If the key has no elements: the actors whose values had expired. A put leaves those values."""
+    """For a plain value: the actors whose values had expired, and so were not read. A put keeps those values."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)

@@ -2,9 +2,8 @@
 
 Invariants:
 - A merge loses no sibling and no clock entry, and creates no version.
-- A damaged record is reported, and never returned.
-- Every change updates the hash trees.
-- The marker beside each record (`actor`) never leaves this node.
+- A damaged record is reported, and never returned. Every change updates the Merkle trees.
+- A record's *marker*, the oldest actor that this node may reuse to write it (`actor`), never leaves this node.
 """
 
 from __future__ import annotations
@@ -97,14 +96,12 @@ class RecordStore:
         return found
 
     def read_written(self, key: bytes, remember: bool = True) -> Stored | None:
-        """Like `read`, but a queued write of the key goes to the engine first. Use it for a record that leaves this
-        node."""
+        """Like `read`, but first flushes a queued write of the key, so a crash cannot undo what a peer is sent."""
         self._commits.write_if_queued(key)
         return self.read(key, remember)
 
     def on_damaged(self, key: bytes) -> None:
-        """Report that the record under `key` has failed its checksum. The hash trees drop it, so that repair restores
-        it."""
+        """Report that the record under `key` failed its checksum. The Merkle trees drop it, so repair restores it."""
         self._count("records_damaged")
         self._cache.forget(key)
         if self._trees.found_damaged(key):
@@ -155,10 +152,9 @@ class RecordStore:
         self._commits.queue(key, pack(digest, marker, body))
 
     def take_next(self, key: bytes, body: bytes, previous_digest: int) -> bool:
-        """Queue a peer's record if it directly follows the local one and has no elements. Returns False if it needs
-        `merge`.
+        """Queue a peer's record unmerged, if the local one has `previous_digest` and it is no collection or counter.
 
-        Raises `PeerError`.
+        Returns False if it needs `merge`. Raises `PeerError`.
         """
         try:
             stored = self.read(key)
@@ -250,7 +246,7 @@ class RecordStore:
                 return
             merged = theirs  # Rewrite a non-canonical encoding, or the digests never converge.
         if marker and not remembers(marker, mine.clock, merged.clock):
-            # The peer has a write by this store that the local record lacks, so the actor must not be continued.
+            # The peer has a write by this node that the local record lacks. Reusing its actor could repeat a dot.
             self._count("actors_disowned")
             marker = 0
         merged_body = body if merged is theirs else encode_record(merged)
@@ -284,10 +280,7 @@ class RecordStore:
             self._commits.put(key, None, False, lambda argument, durable: None, None)
 
     def replace_collected(self, key: bytes, digest: int, body: bytes, callback: CommitCallback, argument: Any) -> bool:
-        """Like `remove`, but store `body` instead: the same record without its collected tombstones.
-
-        The clock is unchanged, so the marker stays valid.
-        """
+        """Like `remove`, but store `body` instead: the same record and clock, without garbage-collected tombstones."""
         try:
             stored = self.read(key)
         except DamagedRecord:

@@ -43,7 +43,7 @@ class Storage:
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
         self.versions = self._open_versions(ports)
         self.first_actor = 0
-        """A put must not continue an actor that is older than this. It is 0 unless the node is cut off."""
+        """While this node writes cut off from all others, it uses no actor below this (`node.buckets.lone_spans`)."""
         self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.values = self._open_values(ports)
         self.records = RecordStore(ports, self.commits, self.cache, self.trees, self.hybrid_clock, self.values)
@@ -70,7 +70,7 @@ class Storage:
         return self._view.discards(key)
 
     def withholds_records(self) -> bool:
-        """True if some records must not be passed on for now. This node then takes no part in anti-entropy."""
+        """True if anti-entropy must pause, because some records must not spread (`node.transactions.withheld`)."""
         return False
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:

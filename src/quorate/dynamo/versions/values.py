@@ -1,7 +1,7 @@
 """The value interface: all that storage, hints, repair and quorums know about the contents of a record.
 
-In the paper a value is opaque bytes, and the methods of `Values` behave accordingly. A full node uses the subclass in
-`node.values`, which adds collections, values that are stored in pages, and the detection of retried writes.
+In the paper a value is opaque bytes, so most methods here do nothing. The server uses the subclass in `node.values`,
+which adds collections, the detection of retried writes, and *pages*: parts of a large value stored outside its record.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ class Values:
     def conflict(
         self, key: bytes, mine: Record, body: bytes, theirs: Record, merged: Record, flags: int, last_write_wins: bool
     ) -> object | None:
-        """What the sender of `theirs` must learn from a replica that held `mine` (encoded: `body`), or None.
+        """A conflict to report to the sender of `theirs`, or None. `mine` is the local record, and `body` its encoding.
 
-        In the paper a replica only acknowledges a write, and concurrent versions become siblings.
+        In the paper there is none: a replica only acknowledges a write, and concurrent versions become siblings.
         """
         return None
 
-    # A large value may be stored outside its record, in pages. A replica needs them before it stores the record.
+    # A replica must have a record's pages before it stores the record.
 
     def may_have_pages(self, body: bytes) -> bool:
         """False if the encoded record certainly refers to no pages."""
@@ -50,23 +50,23 @@ class Values:
         """Raise `StorageError` if `record` refers to pages that this node lacks."""
 
     def require_short_merge(self, key: bytes, record: Record) -> None:
-        """Raise `StorageError` if merging `record` would block the event loop, unless it is prepared in steps."""
+        """Raise `StorageError` if merging `record` is too slow for one step, and must first be prepared in several."""
 
     def fetch_pages(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
         """Wait until a record from `member` can be merged. False: its pages could not be fetched."""
         return Wait(lambda resume: resume(True))
 
-    # The store announces each record that arrives from a peer, before it writes anything.
+    # `RecordStore` calls these hooks for each record from a peer, before it writes anything.
 
     def must_decode(self, body: bytes) -> bool:
         """True if `note_next` must see this record, even if it is known to be valid."""
         return False
 
     def note_next(self, key: bytes, stored_body: bytes, theirs: Record) -> None:
-        """Called when `theirs` directly follows the stored record. `stored_body` is empty if there is none."""
+        """Called when `theirs` is the stored record plus one write. `stored_body` is empty if none is stored."""
 
     def note_merging(self, key: bytes, mine: Record | None, theirs: Record) -> None:
-        """Called when `theirs` may have skipped writes. `mine` is None if no readable record is stored."""
+        """Called before any other merge of `theirs`. `mine` is None if no readable record is stored."""
 
     def note_new(self, key: bytes, record: Record) -> None:
         """Called when a transfer brings the record of a key that is absent here."""
