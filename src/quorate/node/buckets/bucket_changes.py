@@ -1,16 +1,16 @@
-"""Changes the properties of buckets, by a decision of the members.
+"""Changes the properties of buckets, by a Paxos decision of the members.
 
-Most properties apply from the next ring version. A change of n, r or w needs a plan, which may have to copy data. The
-reply comes when all reachable members apply the change, or after `PATIENCE_MS` with the properties to come.
+Most properties apply from the next ring version. A change of n, r or w needs a *plan*, a staged change that may copy
+data (`node.membership.plans`). The reply comes when all reachable members apply the change, or after `PATIENCE_MS` with
+the pending properties. Concurrent changes run in turn if there is time. Otherwise the second is refused.
 
 A change of `conflicts` needs every member, and normally a plan (`node.buckets.conversion_rules`). While another plan
-runs, an empty bucket can still change: in two ring versions if it enters or leaves `conflicts=none`, and otherwise in
-one. A change to `conflicts=none` succeeds only when every member has confirmed it.
+runs, an empty bucket can still change. To enter or leave `conflicts=none` it needs a *switch*: one ring version makes
+its writes need a majority, and the next changes the mode. A change to `conflicts=none` succeeds only when every member
+has confirmed it.
 
 An empty bucket for a DynamoDB table needs only a majority. An absent member cannot hold writes to it, because that API
 writes only to `conflicts=none` buckets.
-
-Concurrent changes run one after the other if there is time. Otherwise the second is refused.
 """
 
 from __future__ import annotations
@@ -56,11 +56,11 @@ PATIENCE_MS: Final = 1_000.0
 ROUND_TRIPS: Final = 8
 """The number of round trips to the farthest member that are added to `PATIENCE_MS`, for a plan's votes."""
 CONVERSION_PATIENCE_MS: Final = 2_500.0
-"""Added to `PATIENCE_MS` for a change of `conflicts`, which programs rely on at once. Clients wait 5 s for a reply."""
+"""Added to `PATIENCE_MS` for `conflicts`, since applications rely on the new mode immediately. Clients wait 5 s."""
 CONFIRMATION_MS_MIN: Final = 500.0
 """The least time that members get to confirm `conflicts=none`, even if the plan has used up the deadline."""
 ABANDONED_MS: Final = 10_000
-"""After one to two times this, any member ends a switch of `conflicts` that its initiator has left unfinished."""
+"""If a switch of `conflicts` stays unfinished for between one and two times this long, any member cancels it."""
 ASK_INTERVAL_MS: Final = 20.0
 ASK_TIMEOUT_MS: Final = 200.0
 ASKED_MAX: Final = 10
@@ -137,7 +137,7 @@ class BucketChanges:
         return await self._result(bucket, changes, table.properties(bucket), found is not None, ends_ms)
 
     async def _withheld(self, before: BucketTable, after: BucketTable) -> Failure | None:
-        """A failure if the change would expose keys that members withhold because disks were lost."""
+        """A failure if the change would move keys that may hold half a transaction since members lost their disks."""
         lost = await Wait(self._traces.lost_disks) if moves_any(before, after, UNUSED, None, 0) else None
         if lost is None or not lost.emptied:
             return None
@@ -165,8 +165,7 @@ class BucketChanges:
         return in_time and self._conflict(partial(_without_plan, bucket, changes)) is None
 
     async def _switch(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
-        """Make the bucket's writes need a majority, then change `conflicts` if it is still empty, or return
-        `refusal`."""
+        """Make writes need a majority, then change `conflicts` if the bucket is still empty. Else return `refusal`."""
         failure = await self._decisions.decided(partial(switch_begun, bucket=bucket))
         since = self._view.metadata.switching.get(bucket)
         if failure is not None or since is None:
@@ -287,8 +286,7 @@ async def known_everywhere(ports: Ports, view: NodeView, peers: Peers, version: 
 
 
 def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
-    """Describe the buckets that the running plan changes: first the defaults, then each bucket that differs from
-    them."""
+    """Describe the buckets that the running plan changes: the defaults, then each bucket that differs from them."""
     quorums, former = metadata.quorums(), metadata.former
     followed, regions = quorums[DEFAULTS], regions_of(metadata.ring)
     converted = None if former is None else former.converts
@@ -311,7 +309,7 @@ def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
 
 
 def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:
-    """Describe one side of a change. Its regions are included if those of the `other` side differ."""
+    """Describe the quorum before or after a change. Its regions are included if they differ from `other`'s."""
     found: dict[str, Any] = {"n": quorum.n, "r": quorum.r, "w": quorum.w}
     if quorum.regions != other.regions:
         found["regions"] = ",".join(name for place, name in enumerate(regions) if quorum.regions >> place & 1)

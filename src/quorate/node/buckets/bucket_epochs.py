@@ -28,7 +28,7 @@ from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, sto
 from quorate.base.ranges import Bucket, Count
 
 ENTRIES_MAX: Final = 20_000
-"""The most buckets that can have an entry of their own, because they were deleted or loaded individually."""
+"""The most buckets that can have their own `Entry`. A bucket gets one when it is deleted or loaded by name."""
 FREED_TOGETHER_MAX: Final = 128
 NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has begun"
 
@@ -59,28 +59,28 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     swapped: Count = 0
     """The ring version of the last swap or rollback."""
     closed: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)] | UnsetType = UNSET
-    """Buckets whose entries are about to be freed. Writes to them wait."""
+    """Empty buckets whose entries are about to be removed (`vacant_buckets`). Writes to them wait."""
     closed_at: Count | UnsetType = UNSET
-    """The ring version that closed the buckets in `closed`."""
+    """The ring version that added the buckets to `closed`."""
     freed: Count | UnsetType = UNSET
-    """The `closed_at` of the last entries that were freed. Every member had adopted that ring."""
+    """The value of `closed_at` when entries were last removed. Every member had adopted that ring version."""
 
     def entry(self, name: bytes) -> Entry:
         return self.buckets.get(name, self.shared)
 
     def live(self, name: bytes) -> bytes:
-        """The stored bucket that clients reach under `name`."""
+        """The name, including the live epoch's id, under which the records of bucket `name` are stored."""
         return stored_bucket(name, self.buckets.get(name, self.shared).live)
 
     def read_as(self, bucket: bytes) -> bytes:
-        """The stored bucket that a read reaches, given a name or a stored bucket. A staged one stays as it is."""
+        """The stored name to read for `bucket`: its own if that epoch is live or staged, and else the live one."""
         return self.live(bucket_name(bucket)) if self.is_retired(bucket) else bucket
 
     def is_live(self, stored: bytes) -> bool:
         return self.entry(bucket_name(stored)).live == bucket_epoch_of(stored)
 
     def is_retired(self, stored: bytes) -> bool:
-        """True if a stored bucket is neither live nor staged."""
+        """True if the epoch in this stored bucket name is neither live nor staged."""
         entry = self.entry(bucket_name(stored))
         return bucket_epoch_of(stored) not in (entry.live, entry.staged)
 
@@ -163,7 +163,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self._each(name, version, lambda entry: replace(entry, previous=None))
 
     def merged(self, other: BucketEpochs, version: int) -> BucketEpochs:
-        """Merge the tables of two forks of the ring. For each bucket, the later change wins."""
+        """Merge the tables of two rings decided for the same version. For each bucket, the later change wins."""
 
         def later(name: bytes) -> Entry:
             return max(self.entry(name), other.entry(name), key=lambda entry: entry.changed)

@@ -10,13 +10,12 @@ from quorate.node.buckets.bucket_epochs import BucketEpochs
 
 
 def bucket_prefix(key: bytes) -> bytes:
-    """The partition, length and stored bucket with which a storage key begins; empty if it is malformed."""
+    """The start of a storage key up to the end of its bucket name, including the partition. Empty if malformed."""
     return key[: 3 + key[2]] if len(key) > 3 and 0 < key[2] <= len(key) - 3 else b""
 
 
 def first_bucket(engine: Engine, start: bytes, end: bytes) -> bytes:
-    """The `bucket_prefix` of the first record from `start` on; empty if there is none before `end`. Raises
-    `StorageError`."""
+    """The `bucket_prefix` of the first record in [start, end), or empty if there is none. Raises `StorageError`."""
     for key, _ in engine.scan(Space.DATA, start, end):
         if prefix := bucket_prefix(key):
             return prefix
@@ -26,7 +25,7 @@ def first_bucket(engine: Engine, start: bytes, end: bytes) -> bytes:
 def live_records(
     engine: Engine, table: BucketEpochs, start: bytes, end: bytes, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Like `Engine.scan`, but skips each bucket epoch that is not live after its first record.
+    """Like `Engine.scan`, but yields only the first record of each deleted, replaced or staged bucket epoch.
 
     The caller counts that record against its limits, and otherwise ignores it.
     """

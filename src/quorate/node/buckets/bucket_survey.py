@@ -1,5 +1,4 @@
-"""Find out whether a bucket is empty, in which case `conflicts` can change without a plan
-(`node.buckets.conversion_rules`)."""
+"""Asks the members whether a bucket is empty. If so, `conflicts` can change without converting any records."""
 
 from __future__ import annotations
 
@@ -44,7 +43,7 @@ async def survey(
     table = view.bucket_epochs
     changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
     if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
-        return Survey(absent, False)  # The bucket's other epochs have records too.
+        return Survey(absent, False)  # Its previous, staged or recently dropped epochs may hold records.
     # Hints before records: a hint that is delivered in between is then seen at least once.
     awaiting = peers.names(list(hints.by_replica))
     for reply in reports.values():

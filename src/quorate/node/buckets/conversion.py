@@ -1,8 +1,8 @@
-"""Does one member's part of a change of `conflicts` (`node.buckets.conversion_rules`).
+"""Does one member's part of a *conversion*: a change of a bucket's `conflicts` (`node.buckets.conversion_rules`).
 
-A *walk* sends the member's hints of the bucket, and then its records, to all their replicas. A record that is equal on
-all replicas costs only its digest. Each step is repeated until it succeeds or the plan ends, and a restart begins the
-walk again.
+A *walk* sends the member's hints and records of the bucket to all their replicas, and *settles* each record: rewrites
+it so that every mode reads the same value. A record that is equal on all replicas costs only its digest. Each step is
+repeated until it succeeds or the conversion ends. A restart begins the walk again.
 """
 
 from __future__ import annotations
@@ -65,11 +65,11 @@ class Conversion:
         self._bootstrap = node.bootstrap
         self._plan_bootstrap = plan_bootstrap
         self._rank: RingRank | None = None
-        """Identifies the ring that began the running conversion. A walk with another rank ends."""
+        """The ring that began the running conversion. A walk begun under any other ring stops."""
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
-        """Finishes the transactions that hold a key. The node sets this to `Recovery.finish`."""
+        """Finishes the open transactions on a key. The node sets this to `Recovery.finish`."""
         self.late_attempts: LateAttempts
-        """Resolves the late attempts of retried writes. The node sets this."""
+        """Checks whether a retried write was overwritten before it arrived. The node sets this."""
 
     def on_ring(self) -> None:
         """Call this with each new ring. It begins a walk if the ring has a conversion that this node has not done."""
@@ -126,8 +126,7 @@ class Conversion:
         return is_storage_key(key, view.ring.partitions) and view.bucket_of(key).converting and not view.discards(key)
 
     async def _spread_hints(self, rank: RingRank, pace: Pace) -> None:
-        """Send the bucket's hints to all replicas. A normal handoff might reach a replica whose walk has passed the
-        key."""
+        """Send the bucket's hints to all replicas. Normal handoff could arrive behind a replica's walk."""
         hints = self._storage.hints
         while any(map(self._is_converted, hints.in_memory)):
             await self._wait_to_continue(rank, RETRY_MS)
@@ -172,8 +171,7 @@ class Conversion:
         return self._streamer.ask_holders([member], entries, self._view.version, TIMEOUT_MS)
 
     def _settled(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
-        """The record that `body` must become. None for a conflicts=none record, which stays as it is with its
-        ballot."""
+        """The settled form of `body`. None for a `conflicts=none` record, which must keep its Paxos ballot."""
         bucket, record = self._view.bucket_of(key), decode_record(body)
         if bucket.serialised and len(record.siblings) < 2:
             return None
@@ -196,7 +194,7 @@ class Conversion:
         if trimmed is None or self._rank != rank:
             return False
         body = encode_record(trimmed)
-        if trimmed is not record and not await pages.fetched(0, key, body):  # This prepares a long merge in steps.
+        if trimmed is not record and not await pages.fetched(0, key, body):  # Prepare a large merge in steps.
             return False
         return self._rank == rank and await self._write(key, body, version)
 
@@ -239,7 +237,7 @@ class Conversion:
         )
 
     def _refreshed(self, copy: Copy) -> Copy:
-        """Read a paged record again, since the pages of its earlier form may be gone. A hint keeps its pages."""
+        """Reread a record whose elements are in separate pages, since its old pages may be gone. Hints keep theirs."""
         if copy.hint is not None or not may_be_paged(copy.body):
             return copy
         try:
@@ -264,7 +262,7 @@ class Conversion:
             return None
 
     async def _without_transactions(self, copy: Copy, version: int) -> bytes | None:
-        """The record after its open transactions are finished, or None to try again. The plan admits no new ones."""
+        """Finish the record's open transactions and return it, or None to retry. No new ones start in a conversion."""
         body: bytes | None = copy.body
         if pending_in(copy.body) is not None:
             body = await self._read(copy.key, version)
@@ -297,7 +295,7 @@ class Conversion:
 
 
 def _is_record(body: bytes) -> bool:
-    """False for bytes that cannot be decoded. The sweep and the handoff report those."""
+    """False for bytes that cannot be decoded. The background scan and hinted handoff log those."""
     try:
         decode_record(body)
     except msgspec.DecodeError:

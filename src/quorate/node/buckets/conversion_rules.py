@@ -74,7 +74,7 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
     dropped: list[Sibling] = []
     latest: list[Sibling] = []
     for one, shown in zip(record.siblings, representatives(record.siblings), strict=True):
-        if one.time < found.since:  # An expired string may be what ends an earlier key epoch of the elements.
+        if one.time < found.since:  # Keep an expired string: it may be what marks older elements as expired.
             kept.append(one)
         elif shown.dot in dots and (one is shown or (shows_string and 0 < one.operation == shown.operation)):
             attempt = replace(one, kind=shown.kind, expiry_ms=shown.expiry_ms)
@@ -116,7 +116,7 @@ def _ends_before(expiry_ms: int, found: KeyEpoch) -> bool:
 
 
 def _present_expiry(element: Element, found: KeyEpoch) -> Expiry | None:
-    """The `Expiry` in `element`, if it has one that applies to the live key epoch."""
+    """The `Expiry` in `element`, if it applies to the key's current lifetime (`node.expiry.key_epochs`)."""
     expiry = element.value
     return expiry if isinstance(expiry, Expiry) and element.time >= found.since and not is_boundary(element) else None
 
@@ -137,7 +137,7 @@ def _exact_expiry(element: Element, found: KeyEpoch) -> Element:
 
 
 def _prolonged_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Sibling:
-    """Give `one` the key's TTL if it is an attempt at the same write as `latest`. A later EXPIRE still wins over it."""
+    """Give `one` the key's TTL if it is `latest` or a retry of the same write. A later EXPIRE still wins over it."""
     if one.dot != latest.dot and not 0 < one.operation == latest.operation:
         return one
     return replace(one, expiry_ms=found.expiry_ms) if found.own else with_bucket_expiry(one, found.expiry_ms)
@@ -158,7 +158,7 @@ def without_revived_elements(record: Record, now_ms: int) -> Record:
 
 
 def revived_members_before(record: Record, now_ms: int) -> int:
-    """The HLC time before which the members of a `settled`, paged record must be removed; 0 if none would return."""
+    """The HLC time before which a large collection's members must be removed, or they would reappear. 0 if none."""
     if len(record.siblings) < 2 or not is_paged(record):
         return 0
     since = hidden_before(record, now_ms)

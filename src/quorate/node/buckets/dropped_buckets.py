@@ -1,8 +1,8 @@
-"""Removes the records of dropped bucket epochs (`node.buckets.bucket_epochs`) from this node, in the background.
+"""Removes the records of deleted or replaced buckets (*dropped epochs*, see `bucket_epochs`) in the background.
 
-No proof is needed, because no request reaches them again. They are removed one by one, which keeps the hash trees
-exact. A pass begins after each change of the epochs, and now and then for records that arrived late. This node's writes
-from a time when it was cut off are rescued first (`late_writes`).
+They need no tombstones, because no request reaches them again. They are removed one by one, which keeps the hash trees
+exact. A pass runs after each deletion or replacement, and periodically for records that arrived late. Writes that this
+node accepted while it was cut off are first copied to the live bucket (`late_writes`).
 
 A dropped `conflicts=none` record may hold the only commit record of a transaction that still has intents in other
 buckets. So each node first finishes those transactions, and such records are removed when every member has done so.
@@ -36,7 +36,7 @@ LATE_RECORDS_MS: Final = 15_000
 
 
 class DroppedBuckets:
-    """Runs the passes that remove dropped records, and tells other members how far its transactions are finished."""
+    """Removes dropped records, and reports up to which ring version this node has finished their transactions."""
 
     def __init__(self, node: NodeContext, recovery: Recovery, lone_writes: LoneWrites) -> None:
         self._ports = node.ports

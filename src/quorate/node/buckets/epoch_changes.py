@@ -1,8 +1,8 @@
-"""Deletes, stages and swaps buckets, each by one decision of the members (`node.buckets.bucket_epochs`).
+"""Deletes, loads and rolls back whole buckets, each by one decision that changes their epoch (`bucket_epochs`).
 
-The reply comes when all reachable members use the new ring. An absent member may accept writes in the retired epoch
+The reply comes when all reachable members use the new ring. An absent member may accept writes to the old contents
 until it reconnects. So a client's flush needs all members, and an operator's change is refused unless the absent
-members can rescue their writes (`node.buckets.late_write_rules`).
+members can copy those writes to the new contents later (`node.buckets.late_write_rules`).
 """
 
 from __future__ import annotations
@@ -132,8 +132,7 @@ class BucketEpochChanges:
         run(taken(), reply)
 
     def _region_away(self, bucket: bytes) -> Failure | None:
-        """A failure if a region that stores the bucket is unreachable. It would show half a load until it had the
-        rest."""
+        """A failure if a region that stores the bucket is unreachable. Its clients would later see a partial load."""
         view = self._view
         placements = [placement for one in view.listed(bucket) for placement in one.placements]
         all_replicas = sorted({member for placement in placements for member in placement.all_replicas})
@@ -207,10 +206,10 @@ class BucketEpochChanges:
 
 
 def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
-    """Each group of members that can acknowledge a write to one of the buckets, with the number that it takes.
+    """Yield each group of members that can acknowledge a write to these buckets, and how many of them must.
 
     The bucket's w does not matter, because a request may ask for less. A single member does not count if its region has
-    others: it rescues its own writes.
+    others: on reconnecting, it copies its own writes to the new contents.
     """
     names = [DEFAULTS, *view.named()] if ALL_BUCKETS in buckets else buckets
     kinds: dict[object, BucketView] = {(one.scheme, one.serialised): one for one in map(view.bucket, names)}
@@ -227,8 +226,7 @@ def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[S
 
 
 def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDisks) -> BucketEpochs:
-    """Return `table`, or raise `CallerError` if it restores keys that may hold half a transaction after `lost`
-    disks."""
+    """Return `table`. Raises `CallerError` if it restores keys that `lost` disks left with half a transaction."""
     if lost.emptied:
         after = lost.exposure(replace(present, used_bucket_epochs=table))
         if not set(after.buckets) <= set(lost.exposure(present).buckets):
@@ -237,8 +235,7 @@ def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDis
 
 
 def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
-    """The read-only buckets, which a deletion of all buckets leaves alone. Raises `CallerError` if `buckets` has
-    one."""
+    """The read-only buckets, which survive a deletion of all buckets. Raises `CallerError` if `buckets` names one."""
     read_only = [name for name, settings in present.buckets.buckets.items() if settings.read_only]
     if named := [name for name in read_only if name in buckets]:
         raise CallerError(is_read_only(named[0]))

@@ -52,7 +52,7 @@ class LoneSpan(msgspec.Struct, frozen=True, array_like=True):
     """The lone writes of this period have at least this HLC time, and at least `first_actor` as their actor."""
     ring_version: int
     staged: list[int]
-    """The bucket epochs that were staged then. Rows of a load must not be copied into a live epoch."""
+    """The ids of the bucket epochs that were being loaded then. A load's records must not be copied to a live one."""
     ends_monotonic_ms: float
     ends_wall_ms: int
 
@@ -85,8 +85,7 @@ def thinned(spans: list[LoneSpan]) -> list[LoneSpan]:
 
 
 def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[int], int]]) -> bool:
-    """True if the members `away` could acknowledge a write. Each of `groups` comes with the number that a write
-    needs."""
+    """True if the members `away` could acknowledge a write alone. `groups` are (members, acknowledgements needed)."""
     return any(sum(member in away for member in members) >= needed for members, needed in groups)
 
 
@@ -118,7 +117,7 @@ def written_in(span: LoneSpan, pages: PageSet, record: Record, bucket_epoch: int
 
 
 def _elements_since(pages: PageSet, record: Record, time: int) -> Elements:
-    """At least the record's elements from `time` on, with observed resets subtracted from counter shards."""
+    """The record's elements from `time` on, and possibly older ones. Increments that were reset are subtracted."""
     elements = record.elements
     if layout.is_paged(record):
         others, trees = layout.split(pages, elements, 0)

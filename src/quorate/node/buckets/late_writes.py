@@ -1,7 +1,7 @@
-"""Copies this node's late writes from retired bucket epochs into the live ones (`node.buckets.late_write_rules`).
+"""Copies *late writes*, which this node accepted while it had missed a bucket's deletion, into the live bucket.
 
-It reads the hints first, which usually hold them all, and then the records, in case a crash came before a hint was
-stored. Both stay until it has finished (`LoneSpans.holds`). Copying a write twice changes nothing.
+`late_write_rules` has the rules. The hints usually hold all late writes. The records are read too, in case a crash came
+before a hint was stored. Both stay until the copy ends (`LoneSpans.holds`). Copying a write twice changes nothing.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ BUCKETS_REMEMBERED_MAX: Final = 4_096
 
 
 class LateWrites:
-    """Rescues lone writes when contact returns, and tells other members how long ago each bucket was replaced."""
+    """Copies late writes when this node reconnects, and reports to peers how long ago a bucket was replaced."""
 
     def __init__(self, node: NodeContext, lone_writes: LoneWrites) -> None:
         self._node = node
@@ -51,11 +51,9 @@ class LateWrites:
         self._view = node.view
         self._spans = node.storage.lone_spans
         self._table: BucketEpochs | None = None
-        """The epochs in the previous ring. None until the node serves: until then it may adopt rings decided long
-        ago."""
+        """The previous ring's bucket epochs. None until the node serves, since it may be catching up on old rings."""
         self._live_since_ms: dict[bytes, float | None] = {}
-        """Bucket → when this node adopted its live epoch, or None if before this process. `ALL_BUCKETS` covers the
-        rest."""
+        """Bucket → when this node saw it replaced, or None if before this process. `ALL_BUCKETS` is the default."""
         self._started = False
         self._running = False
         lone_writes.on_lone_write = self._wake
@@ -129,8 +127,7 @@ class _Interrupted(Exception):
 
 
 class _Rescue:
-    """One pass that copies late writes. It keeps the ring of its start: a later change also deletes what it has
-    copied."""
+    """One pass that copies late writes into the bucket epochs that were live when the pass began."""
 
     def __init__(
         self, node: NodeContext, lone_writes: LoneWrites, streamer: RangeStreamer, spans: list[LoneSpan]
@@ -162,7 +159,7 @@ class _Rescue:
                         self._copy(copy, span)
 
     async def _late_span(self, stored: bytes) -> LoneSpan | None:
-        """The span that covers all late writes to a stored bucket, or None if there are none."""
+        """The period in which this node may have made late writes to this bucket epoch, or None."""
         if not self._table.is_retired(stored) or self._node.view.bucket(stored).serialised:
             return None
         if stored not in self._late:

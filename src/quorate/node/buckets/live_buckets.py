@@ -1,13 +1,12 @@
-"""Directs clients' requests to the live bucket epoch (`node.buckets.bucket_epochs`).
+"""Directs clients' requests to a bucket's live *epoch*: its contents since it was last deleted or replaced.
 
-A request arrives with a bucket's name, and continues with the stored bucket. If that is retired while the request is
-under way, a read starts again in the live one. So does a write that has done nothing yet. A write that may have been
-stored ends as unknown: repeating it could bring back a value that was deleted with its bucket. A write to one
-of DynamoDB's tables never starts again: it would put an item of the deleted table into the next one of that name.
+A request arrives with a bucket's name, and continues with the name plus the epoch's id (`bucket_epochs`). If that epoch
+is *retired* (deleted or replaced) during the request, a read restarts in the live one. So does a write that has done
+nothing yet. A write that may have been stored ends as unknown: repeating it could bring back a deleted value. A write
+to a DynamoDB table never restarts: it would put an item of the deleted table into the next one of that name.
 
-The steps of a transaction stay in their bucket epoch, so that an intent always finds its primary.
-
-A write waits while its bucket is closed (`node.buckets.vacant_buckets`).
+The steps of a transaction stay in their epoch, so that an intent always finds the key that decides it. A write waits
+while its bucket is *closed*, that is, while its entry is being removed from the ring (`vacant_buckets`).
 
 The coordinator calls this only for a read-only bucket, or in a cluster that has deleted or replaced a bucket.
 """
@@ -121,8 +120,7 @@ class LiveBuckets:
         return table.is_retired(stored) or table.is_closed(stored)
 
     def read_only_refusal(self, stored: bytes, put: PutRequest | None) -> Failure | None:
-        """The failure for a write to a read-only bucket, or None for a load, a read, or a step that finishes a
-        write."""
+        """The failure for a new write to a read-only bucket. None for a load, a read, or a step that ends a write."""
         if (put is None or _begins_a_write(put)) and self._view.bucket_epochs.is_live(stored):
             return Failure("caller", is_read_only(bucket_name(stored)))
         return None
@@ -158,8 +156,7 @@ class LiveBuckets:
             reply(result)
 
     def _with_own_context(self, request: PutRequest) -> PutRequest:
-        """Empty a context that comes from another epoch of the bucket: it has seen nothing here, and meets no
-        condition."""
+        """Empty a context that was read in another epoch of the bucket. It must match no version in this one."""
         seen = request.context
         if seen is None or not seen.key_hash:
             return request

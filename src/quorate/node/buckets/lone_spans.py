@@ -1,4 +1,4 @@
-"""Records the periods in which this node wrote without contact to another member (`node.buckets.late_write_rules`).
+"""Records *spans*: periods of *lone writes*, made without contact to another member (`late_write_rules`).
 
 A span reaches the disk no later than its first write, so no crash separates the two.
 """
@@ -17,11 +17,11 @@ from quorate.storage.documents import load_whole, sealed
 
 SPANS_KEY: Final = b"lone spans"
 NEW_ACTORS_MAX: Final = 8
-"""Only so many spans get an actor of their own, because each one lengthens the clocks of the keys that it writes."""
+"""The most spans that get their own actor id. Each new actor lengthens the vector clocks of the keys it writes."""
 
 
 class LoneSpans:
-    """Keeps the spans of lone writes in memory and on disk, until their writes are rescued."""
+    """Keeps the spans in memory and on disk, until their writes to replaced buckets are copied to the live ones."""
 
     def __init__(self, ports: Ports, view: NodeView, storage: Storage) -> None:
         self._clock = ports.clock
@@ -38,7 +38,7 @@ class LoneSpans:
         return bool(self._spans or self._taken)
 
     def holds(self, key: bytes) -> bool:
-        """True if the record and the hints of this storage key must stay, because they may hold late writes."""
+        """True if this key's record and hints must stay: its bucket was replaced, and they may hold lone writes."""
         return self.exist and self._view.is_retired(key)
 
     def note(self) -> None:
@@ -61,7 +61,7 @@ class LoneSpans:
         self._open_until_ms = float("-inf")
 
     def take(self) -> list[LoneSpan]:
-        """Return all spans for a rescue, now that this node has contact again. They stay until `forget_taken`."""
+        """Return all spans, so that their writes can be copied. They stay on disk until `forget_taken`."""
         self._storage.first_actor = 0
         self.end_span()
         if self._taken and self._spans:  # An earlier attempt has failed.

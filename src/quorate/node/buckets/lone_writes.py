@@ -1,7 +1,7 @@
-"""Decides whether a write with w=1 is *lone*: made without contact to another member (`node.buckets.late_write_rules`).
+"""Decides whether a write with w=1 is *lone*: made while this node may have missed the deletion of its bucket.
 
-While such writes arrive, the node renews its contact in the background. After a quiet time, the first write waits for
-one answer from another member of the region. If none is reachable, no write waits.
+*Contact*, a recent answer from another member of the region, rules that out (`late_write_rules`). It is renewed in the
+background while w=1 writes arrive. After an idle period, a write waits for one answer, unless no member is reachable.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class LoneWrites:
         return [member for member in peers.nearest_first(self.neighbours(), 0) if peers.usable(member)][:ASKED_MAX]
 
     def has_contact(self) -> bool:
-        """True if no command can have replied yet whose change of buckets this node does not know."""
+        """True if a member answered so recently that this node cannot have missed a completed bucket deletion."""
         return self._clock.monotonic_ms() < self._contact_until_ms
 
     def renew(self) -> None:

@@ -22,7 +22,7 @@ class DroppedReply(PeerMessage, frozen=True, tag=111):
 
 
 class DroppedAsk(PeerMessage, frozen=True, tag=110):
-    """Asks a member how far it has finished the transactions in dropped bucket epochs."""
+    """Asks a member up to which ring version it has finished the transactions in deleted buckets."""
 
     id: Count
 
@@ -35,8 +35,7 @@ class VacantReply(PeerMessage, frozen=True, tag=119):
 
 
 class VacantAsk(PeerMessage, frozen=True, tag=118):
-    """Asks a member which of `buckets` it holds nothing of. It names none unless it has `ring_version` or a later
-    one."""
+    """Asks a member which of `buckets` it holds no data of. It lists none if its ring is older than `ring_version`."""
 
     id: Count
     ring_version: Count
@@ -50,7 +49,7 @@ class ContactReply(PeerMessage, frozen=True, tag=121):
     changed: Count
     """The ring version in which the sender last saw a bucket deleted or replaced."""
     live_ms: Count | None
-    """How long the sender has used the bucket's live epoch, or None if it does not know."""
+    """How long ago the sender saw this bucket deleted or replaced, or None if it does not know."""
 
 
 class ContactAsk(PeerMessage, frozen=True, tag=120):

@@ -20,8 +20,7 @@ from quorate.node.pages.selections import LongSelection
 
 
 async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:
-    """A `settled` record of any size without the elements that would return. Stores its pages. None means: try
-    again."""
+    """Return `record` without the expired elements that would reappear, and store its pages. None means retry."""
     since = revived_members_before(record, now_ms)
     record = without_revived_elements(record, now_ms)
     if not since:

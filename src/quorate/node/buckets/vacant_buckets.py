@@ -1,15 +1,15 @@
-"""Removes the ring's entries of buckets that were deleted long ago and are still empty, so that the ring stays small.
+"""Removes the ring's entries for buckets that were deleted long ago and are still empty, so that the ring stays small.
 
-Such a name returns to the shared bucket epoch, which it may have used before it was deleted. So no member may
-hold anything under the name, and no write may be under way. One member takes these steps:
+Without an entry (`bucket_epochs`), a bucket returns to the default epoch, which may be the one that was deleted. So the
+name must be *vacant*: no member holds data under it, and no write is under way. One member takes these steps:
 
-1. It asks all members which of some old names are *vacant*.
+1. It asks all members which of some old names are vacant.
 2. A decision *closes* those. Writes to them wait (`node.buckets.live_buckets`).
 3. It asks again, twice, because a hint may move from a member that has not looked yet to one that has.
-4. A decision *frees* the names that are still vacant, and opens the others.
+4. A decision *frees* the names that are still vacant, by removing their entries, and reopens the others.
 
-If the member fails after step 2, the next one opens all names. A store that is set back to before step 2 removes the
-old records that the other replicas lack (`node.tombstones.missed_collections`).
+If the member fails after step 2, the next one reopens all names. A store that is restored from before step 2 removes
+the old records that the other replicas lack (`node.tombstones.missed_collections`).
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class VacantBuckets:
         return count > 0
 
     def _candidates(self) -> list[bytes]:
-        """A random slice of the old entries, so that buckets which are in use do not hold up the others."""
+        """A random slice of the old entries. A fixed slice could consist of buckets in use, and block all progress."""
         metadata = self._view.metadata
         table = metadata.bucket_epochs
         oldest = sorted(table.buckets, key=lambda name: table.buckets[name].changed)
@@ -204,7 +204,7 @@ def _first_that_reaches(key: bytes, ranges: list[tuple[bytes, bytes]], at: int) 
 
 
 def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
-    """True if the bucket has only one epoch and no index or feed, whose cursors name the epoch and must stay valid."""
+    """True if the bucket has no previous or staged epoch, and no index or change feed: their cursors name its epoch."""
     table = metadata.bucket_epochs
     entry = table.buckets.get(name)
     is_single = entry is not None and entry.previous is None and entry.staged is None

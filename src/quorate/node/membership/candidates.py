@@ -96,8 +96,7 @@ class Candidates:
         return found
 
     def in_region(self, region: str) -> list[Candidacy]:
-        """Return the candidates in `region`, in the same order on every member. Raises `CallerError` if there are
-        none."""
+        """Return the candidates in `region`, in the same order on every member. Raises `CallerError` if none."""
         present = sorted((found for found, _ in self.present()), key=lambda one: (one.name, one.id))
         found = [candidate for candidate in present if candidate.region == region]
         if not found:
@@ -122,8 +121,7 @@ class Candidates:
         ]
 
     def _give_back(self, former: Member, reply: CandidacyReply, answer: Callable[[CandidacyReply], None]) -> None:
-        """Give a node with an empty disk the identity of the member `former`, unless the old process may still be
-        running."""
+        """Give a node with an empty disk the identity of member `former`, unless the old process may still run."""
         if not self._view.serves:
             answer(replace(reply, waits_for=self._rings.why_not_serving))
             return

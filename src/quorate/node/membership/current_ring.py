@@ -1,15 +1,14 @@
 """Decides which ring this node uses, and makes each ring durable before the node acts on it.
 
-Every change to the Paxos ledger goes through `make_durable`, which syncs it before any reply leaves or a new ring takes
-effect. So a node confirms a ring simply by acting on it, and no crash can undo that. `plans.advance` relies on this.
+The *ledger* is the stored ring and this node's Paxos votes. `make_durable` syncs each change to it before any reply
+leaves or a new ring takes effect. So no crash returns a node to an older ring. `plans.advance` relies on this.
 
 Requests between nodes carry their sender's ring version. A request with an older version is rejected, and the sender is
 sent the newer ring. A request with a newer version is *parked* while this node fetches that ring. A coordinator that
 was rejected waits for the newer ring (`when_newer`), and restarts its operation.
 
-A store may have been restored from the time when its host was the whole cluster, and so know no other members. Those
-dial it once a second. If a store of one host may be such a copy, the node waits `HESITATION_MS` for them before it
-serves.
+A store restored from the time when its host was the whole cluster lists no other members. Those dial it once a second.
+So if a single-host store may have been restored, the node waits `HESITATION_MS` for them before it serves.
 """
 
 from __future__ import annotations
@@ -99,7 +98,7 @@ class CurrentRing(LocalRing):
         self.on_fork: Callable[[RingValue], None] = lambda ring: None
         """Called with a decided ring that is not in the history of this node's ring."""
         self.on_forgotten: list[Callable[[], None]] = []
-        """Called when this node finds that it has lost the record of its votes."""
+        """Called when this node finds that it has lost the record of its Paxos votes."""
         saved, is_suspected = self._opened(founding, newborn, new_cluster)
         self.chain = RingChain(ports.number, saved)
         self._founding = founding
@@ -107,8 +106,7 @@ class CurrentRing(LocalRing):
         """The ring that `view` currently shows."""
         super().__init__(NodeView(ports.number, of_value(saved.ring)))
         self.left_none_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
-        """No bucket has left `conflicts=none` after this Unix time; 0 if none ever has. The ring does not record it, so
-        after a restart this is the time of the restart."""
+        """When (Unix ms) a bucket last left `conflicts=none`, or 0. After a restart, the time of the restart."""
         self.view.awaits_members = is_suspected and hosts_of(self.view.ring.members) == 1
         if self.chain.memory is not Memory.LOST and not self.doubted:
             self.view.start_serving()
@@ -122,12 +120,10 @@ class CurrentRing(LocalRing):
         self._told: dict[int, int] = {}
         """For each member, the ring version last sent to it over the current connection."""
         self.failed = False
-        """True after the ledger could not be written. The node then neither votes nor learns rings until it
-        restarts."""
+        """True after a write to the ledger failed. The node then neither votes nor adopts rings until it restarts."""
 
     def start(self) -> None:
-        """Adopt the ring from the cluster file if it is newer, which it is if only the store was restored from a
-        copy."""
+        """Adopt the cluster file's ring if it is newer, as it is when the store alone was restored from a backup."""
         if self.view.awaits_members:
             self._ports.scheduler.call_later(HESITATION_MS, self._hesitate_no_more)
         if self._founding.position > self.chain.ring.position:
@@ -150,16 +146,15 @@ class CurrentRing(LocalRing):
 
     @property
     def doubted(self) -> bool:
-        """True if this store may be an older copy of itself. `node.peers.known_incarnations` settles the question."""
+        """True while this store may have been restored from a backup. Peers settle that (`known_incarnations`)."""
         return self.chain.doubted
 
     def trust(self) -> None:
-        """Record that the store is its own latest state, so that its record of votes is complete."""
+        """Record that the peers have confirmed that this store was not restored, so the node may vote again."""
         self.make_durable(self.chain.doubt(False), lambda _: None)
 
     def forget(self) -> None:
-        """Record that the store is an older copy, whose later votes are unknown. Stops serving until voter recovery
-        ends."""
+        """Record that this store was restored and has lost votes. Stops serving until `voter_recovery` ends."""
         self.view.stop_serving()
         self.make_durable(self.chain.forget(), lambda _: self._forgotten())
 
@@ -170,8 +165,7 @@ class CurrentRing(LocalRing):
     # --- durability ---
 
     def make_durable(self, held: Held[T], then: Callable[[T], None], failed: Callable[[], None] = lambda: None) -> None:
-        """Sync the ledger state that `held` depends on, switch to the newest durable ring, and call `then` with the
-        reply.
+        """Sync the ledger state that `held` needs, switch to the newest durable ring, and pass the reply to `then`.
 
         Calls `failed` instead if this or an earlier write to the ledger has failed.
         """
@@ -200,7 +194,7 @@ class CurrentRing(LocalRing):
             synced(error)
 
     def _opened(self, founding: RingValue, newborn: bool, new_cluster: bool) -> tuple[LedgerState, bool]:
-        """Load or create the ledger. Also returns whether the store may be an older copy of itself."""
+        """Load or create the ledger. Also returns whether the store may have been restored from a backup."""
         saved, witness = self._load(), self._ports.engine.report.witness
         if saved is None:
             memory = Memory.WHOLE if newborn else Memory.LOST
@@ -213,7 +207,7 @@ class CurrentRing(LocalRing):
         return saved, False
 
     def _load(self) -> LedgerState | None:
-        """Return the stored ledger, after migrating it if it has a lower feature level."""
+        """Return the stored ledger, after migrating it if an older release wrote it."""
         raw = load(self._ports.engine, LEDGER_KEY)
         if raw is None:
             return None
@@ -278,8 +272,7 @@ class CurrentRing(LocalRing):
             self._ports.transport.send(member, Announcement(self.for_member(member, ring)))
 
     def ask(self, member: int, wanted: int = 0) -> None:
-        """Ask `member` for its ring, unless it was asked a moment ago for at least the version `wanted` (0: any newer
-        one)."""
+        """Ask `member` for its ring, unless it was just asked for version `wanted` or later. 0 means any newer ring."""
         now_ms = self._ports.clock.monotonic_ms()
         asked_ms, asked_for = self._asked.get(member, (-ASK_INTERVAL_MS, 0))
         if now_ms - asked_ms < ASK_INTERVAL_MS and wanted <= asked_for:
@@ -313,8 +306,7 @@ class CurrentRing(LocalRing):
     # --- fencing ---
 
     def admits(self, member: int, message: Versioned, age_ms: float) -> bool | None:
-        """Handle a request with another ring version: reject it as stale (False), or park it until that ring arrives
-        (None)."""
+        """Handle a request with another ring version: reject an older one (False), or park a newer one (None)."""
         if message.ring_version < self.view.version:
             self._ports.count("requests_of_an_older_ring")
             self.tell(member)
@@ -356,7 +348,7 @@ class CurrentRing(LocalRing):
 
 
 def _suspected(saved: LedgerState, witness: Witness) -> LedgerState:
-    """Return the ledger of a store that is, or may be, an older copy: its votes are then lost, or in doubt."""
+    """Return `saved` with its votes marked as lost if the store was restored, or as unverified if it may have been."""
     if witness == Witness.DISAGREES:
         return forgotten(saved)
     return replace(saved, doubted=saved.memory != Memory.LOST)

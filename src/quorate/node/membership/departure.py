@@ -1,13 +1,12 @@
 """Shuts down a node that is no longer in the ring, after it has handed over its data.
 
 The node may hold hints, or records that the new replicas lack, and clients may not know yet that it has left. So it
-keeps running for a while: it delivers its hints and records, forwards clients' requests, and accepts no writes of its
-own.
+keeps running for a while: it delivers its hints and records, forwards requests, and accepts no writes of its own.
 
-It never gives up on its hints. If it took part in the plan that removed it, its records have already been copied, so it
-stops after `STALLED_MS` without progress. If it was removed while unreachable, or left with its whole region, it may
-hold the only copy, and waits until all is delivered. It does not wait for records that it withholds
-(`node.transactions.withheld`).
+It never gives up on its hints. If it took part in the plan (the staged ring change) that removed it, its records have
+been copied, so it stops after `STALLED_MS` without progress. If it was removed while unreachable, or left with its
+whole region, it may hold the only copy, and waits until all is delivered. It does not wait for records that it must
+keep because they may hold half a transaction (`node.transactions.withheld`).
 """
 
 from __future__ import annotations
@@ -69,14 +68,13 @@ class Departure:
         self._look()
 
     def _is_succeeded(self, plan: Transition) -> bool:
-        """True if the plan has copied all that this node acknowledged. Not if its whole region leaves: other regions
-        lag behind."""
+        """True if the plan has copied all writes that this node acknowledged. False if its whole region leaves."""
         me = self._ports.number
         moved = plan.stage == Stage.READ_NEW and me in plan.leaving and me not in plan.stopped
         return moved and any(member.region == self._view.region for member in plan.after.members)
 
     def _again(self) -> None:
-        """Check again whether this node, whose store may be an older copy, has confirmed the ring by now."""
+        """Retry `on_ring`, which was postponed because this node was not serving yet."""
         self._waiting = False
         self.on_ring()
 

@@ -1,6 +1,6 @@
-"""Computes who is read and who is written for each partition, including during a plan and across regions.
+"""Computes which members are read and written for each partition, during a ring change (a *plan*) and across regions.
 
-If a plan changes a partition's replicas, the partition has two sides (`dynamo.ring.transition`):
+If a plan changes a partition's replicas, the old and the new ones are its two *sides* (`dynamo.ring.transition`):
 
 - Reads go to one side: the old one in READ_OLD, the new one in READ_NEW. Only that side coordinates, because a replica
   that has not bootstrapped would overwrite values that it has not seen.
@@ -10,12 +10,11 @@ If a plan changes a partition's replicas, the partition has two sides (`dynamo.r
 So a plan costs a sloppy bucket no availability. A strict write with N=3 and W=2 survives the failure of the joining
 node, but not of that node and one that stays. Letting the old side decide alone would lose data: a write on {2, 3} of
 the old side {1, 2, 3} would be missed by a read at {4, 1} of the new side {4, 1, 2}. The remedy is to abort the plan,
-which is possible throughout READ_OLD.
+which is possible throughout READ_OLD. In CONNECT, only the old side exists, and joining nodes are not even fallbacks.
 
-In the stage CONNECT, only the old side exists, and joining nodes are not even fallbacks.
-
-Non-voting copies of `conflicts=none` buckets belong to no side. They store records and bootstrap like replicas, but are
-never read or counted.
+A *scheme* identifies the buckets with the same N and regions (`dynamo.ring.schemes`). A bucket's *first region* is the
+first in the ring's order that stores it. Regions that do not decide a `conflicts=none` bucket may keep *non-voting
+copies* of it. These belong to no side: they store records and bootstrap, but are never read or counted.
 """
 
 from __future__ import annotations
@@ -64,8 +63,7 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     """Additional bootstrap sources, if this region becomes the bucket's first: the old replicas in each region that
     gives up the partition, and the non-voting copies if a majority of the old replicas is lost."""
     copies: tuple[int, ...] = ()
-    """The members of this region that keep a non-voting copy, on either side. They are also in `far` and
-    `all_replicas`."""
+    """This region's members with a non-voting copy, on either side. They are also in `far` and `all_replicas`."""
     copy_change: Change | None = None
     """During a plan, the bootstrap sources of this region's non-voting copies, and the copies after the plan."""
     first_sides: tuple[tuple[int, ...], ...] = ()
@@ -112,8 +110,7 @@ class JointPlacements:
                 self._last_resort = (*transition.joining, *transition.leaving)
 
     def _lists(self, side: Side) -> RegionalLists:
-        """Return the preference lists of one side. They exclude the other side's members, which might fill up a short
-        list."""
+        """Return one side's preference lists. They omit the other side's members, which could pad a short list."""
         ring = self.ring
         return RegionalLists(
             Ring(ring.cluster_id, ring.version, side.members, side.owners, side.further), self._regions
@@ -165,8 +162,7 @@ class JointPlacements:
         return found
 
     def _filled(self, scheme: Scheme) -> list[tuple[Lists, Lists]]:
-        """Return the preference lists of the sources and of the new replicas, for each bootstrap that the plan
-        needs."""
+        """Return the preference lists of the sources and of the new replicas, for each bootstrap in the plan."""
         kept = self._kept_after(scheme)
         found = [self._copy_lists(scheme, one) or self._served(scheme, one) for one in kept]
         found += [(self._before.of(one), self._after.of(kept[0])) for one in self._giving_up(scheme)]
@@ -180,8 +176,7 @@ class JointPlacements:
         return self._before.copying(n_before, before), self._after.copying(n_after, after)
 
     def _copy_lists(self, scheme: Scheme, region: str) -> tuple[Lists, Lists] | None:
-        """Return the lists of a region's non-voting copies before and after the plan, or None if it has none
-        afterwards.
+        """Return the lists of a region's non-voting copies before and after the plan; None if it has none after.
 
         A region that had no copies before bootstraps from the region that decides the buckets.
         """
@@ -191,7 +186,7 @@ class JointPlacements:
         return self._before.of(region) if region in before else self._served(scheme, region)[0], self._after.of(region)
 
     def _kept_after(self, scheme: Scheme) -> list[str]:
-        """Return the regions that store these buckets after the plan. Regions that decide together count as one."""
+        """Return the regions that store these buckets after the plan. Regions that share one quorum count as one."""
         kept = regions_kept(scheme)[1]
         regions = self._after.keeping(counts_of(scheme)[1], kept)
         return regions[:1] if kept & TOGETHER else regions
@@ -201,8 +196,7 @@ class JointPlacements:
         return [*self._dropping(scheme), *self._former_first(scheme)]
 
     def _dropping(self, scheme: Scheme) -> list[str]:
-        """Return the regions that stay in the cluster but stop storing these buckets, unless another region bootstraps
-        from them."""
+        """Return the regions that stay in the cluster but drop these buckets, unless a new region copies from them."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or (before | after) & TOGETHER:
             return []
@@ -211,8 +205,7 @@ class JointPlacements:
         return [region for region in kept_before if region not in bootstrap and self._after.has(region)]
 
     def _former_first(self, scheme: Scheme) -> list[str]:
-        """Return the previous first region, if it is a bootstrap source only because of
-        `Transition.fills_next_first`."""
+        """Return the old first region, if it keeps these buckets but the new first region must bootstrap from it."""
         if self.transition is None or self.transition.fills_next_first is not True or not self.changes_first(scheme):
             return []
         first = self._before.keeping(counts_of(scheme)[0], regions_kept(scheme)[0])[0]
@@ -226,8 +219,7 @@ class JointPlacements:
         return [self.ring.member(side[0]).region for side in pair] == [regions[0], self._kept_after(scheme)[0]]
 
     def changes_first(self, scheme: Scheme) -> bool:
-        """True if the plan makes another region that stores these buckets their first, and the current first is not
-        lost."""
+        """True if another region that stores these buckets becomes their first, and the current first is not lost."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if self.transition is None or (before | after) & TOGETHER:
             return False

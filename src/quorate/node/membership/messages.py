@@ -1,4 +1,4 @@
-"""The messages of joins, and of questions about members."""
+"""The messages for joining a cluster, probing members, and following a ring change (a *plan*, see `plans`)."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class CandidacyReply(PeerMessage, frozen=True, tag=45):
 
     `ring` is the member's newest ring, and the candidate has joined once that contains its id. The ring includes the
     secrets only then, and only if the candidate has proved its id. `refused` says why the candidate can never join; if
-    it is empty, the candidate waits for an operator. `grace_s` is the cluster's grace period for tombstones.
+    it is empty, the candidate waits for an operator. `grace_s` is how long the cluster keeps tombstones.
     """
 
     ring: RingValue

@@ -1,10 +1,10 @@
 """Cluster metadata: the ring, bucket properties, users and indexes, as one value that the members decide by Paxos.
 
-All of it shares the ring's version. So concurrent changes are applied one after the other, and the ring version in a
-request also identifies the bucket properties that it used. A plan can rely on every bucket's n, r and w staying fixed.
+All of it shares the ring's version. So concurrent changes are applied in turn, and the ring version in a request also
+identifies the bucket properties that it used. A *plan* is a change of members or quorums that takes several versions.
+Its two *sides* are the states before and after it (`dynamo.ring.transition`).
 
-`to_value` and `of_value` convert to and from the opaque `RingValue` that Paxos handles. The encoding uses field names,
-so fields must not be renamed.
+`to_value` and `of_value` convert to and from Paxos's `RingValue`. Field names are encoded, so never rename a field.
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ BUCKETS_MAX = 10_000
 
 
 class Migration(msgspec.Struct, frozen=True):
-    """What a migrated cluster remembers from its time below `FEATURE_LEVEL_MIN` (`compat.rings`)."""
+    """What a cluster records when it is upgraded from below `FEATURE_LEVEL_MIN` (`compat.rings`)."""
 
     untraced: Traces
-    """The buckets that may hold transactions from before the migration, which left no traces."""
+    """The buckets that may hold transactions from before the upgrade. Older releases did not mark their records."""
 
 
 class ClusterMetadata(msgspec.Struct, frozen=True):
@@ -63,14 +63,13 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     former: BucketTable | None = None
     """The value of `buckets` before the current plan, if the plan changes any bucket's n, r or w."""
     past: Annotated[list[Hash], msgspec.Meta(max_length=PAST_MAX)] = []
-    """The digests of the preceding rings, oldest first. Empty in a cluster's first ring, and after a migration or
-    detach."""
+    """The digests of the preceding rings, oldest first. Empty in a new, just migrated or just detached cluster."""
     secrets: Annotated[list[ClusterSecret], msgspec.Meta(max_length=ACCEPTED_MAX)] = []
     """The secrets that members accept, oldest first. There are two during a rotation."""
     users: Annotated[dict[Text, User], msgspec.Meta(max_length=USERS_MAX)] = {}
     """The users, by name."""
     raised_level: Small | msgspec.UnsetType = msgspec.UNSET
-    """The feature level. It is absent only in stored rings of `FIRST_LEVEL`."""
+    """The feature level (`base.feature_level`). It is absent only in stored rings of `FIRST_LEVEL`."""
     from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
     """True if the cluster was upgraded from data format 1. Not encoded otherwise."""
     used_bucket_epochs: BucketEpochs | msgspec.UnsetType = msgspec.field(
@@ -84,11 +83,9 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     )
     """Stores `switching`. Not encoded while that is empty."""
     last_conversion: Count | msgspec.UnsetType = msgspec.UNSET
-    """The ring version that began the latest completed change of a bucket's `conflicts`. Every member has used that
-    ring."""
+    """The ring version that began the last completed change of `conflicts`. Every member has used that ring."""
     migration: Migration | msgspec.UnsetType = msgspec.UNSET
-    """Present only in a migrated cluster. Quorate 0.10 ignores the field, and drops it from the rings that it
-    proposes."""
+    """Set only in a migrated cluster. Quorate 0.10 ignores it, and drops it from the rings that it proposes."""
 
     @property
     def switching(self) -> dict[bytes, int]:
@@ -148,8 +145,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         return found
 
     def read_table(self) -> BucketTable:
-        """Return the bucket table as it applies to the side that is read. An abort of the plan would restore this
-        table."""
+        """Return the bucket table that reads use now: with the old quorums until a plan starts reading its new side."""
         transition = self.ring.transition
         if self.former is None or transition is None or not transition.reads_before:
             return self.buckets
@@ -157,8 +153,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
 
 
 def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapping[str, int]) -> Quorum:
-    """Return a bucket's quorum on a side whose regions have these `sizes`. Regions that decide together need one
-    majority."""
+    """Return a bucket's quorum, given the regions' `sizes`. Regions that decide together share one majority."""
     bits, n, r, w = bits_of(properties, regions), properties.n, properties.r, properties.w
     copied = False
     if properties.serialised:
@@ -245,8 +240,7 @@ def fate_of(proposed: RingValue | None, newest: RingValue, metadata: ClusterMeta
 
 
 def of_value(value: RingValue) -> ClusterMetadata:
-    """Decode and validate a ring. Raises `PeerError` if it is malformed or inconsistent, or has an unsupported
-    level."""
+    """Decode and validate a ring. Raises `PeerError` if it is invalid, or has an unsupported feature level."""
     try:
         metadata = _decode(value.body)
     except (ValueError, RecursionError) as error:
@@ -277,8 +271,7 @@ def of_value(value: RingValue) -> ClusterMetadata:
 
 
 def _check_regions(side: Side) -> None:
-    """Raise `PeerError` unless every partition has an owner in each region, and that owner is a member of the
-    region."""
+    """Raise `PeerError` unless each region has an owner for every partition among its own members."""
     members = {region: {one.number: True for one in found} for region, found in members_by_region(side.members).items()}
     owners = owners_by_region(side)
     if members.keys() != owners.keys() or len(owners) != 1 + len(side.further):

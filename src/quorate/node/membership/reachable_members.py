@@ -29,8 +29,7 @@ Present = dict[int, list[int]]
 def find_reachable(
     ports: Ports, view: NodeView, peers: Peers, members: Collection[int], done: Callable[[Present, int], None]
 ) -> None:
-    """Probe `members` from this node and from all others. Calls `done` with the result and the number of nodes that
-    tried."""
+    """Probe `members` from every node. Calls `done` with the result and the number of nodes that tried."""
     present: Present = {}
     tried = 0
     left = 2

@@ -3,13 +3,13 @@
 Each region is a ring of its own, with its own owner for every partition. So a node that joins or leaves moves data only
 within its region. A cluster whose members name no region has exactly one.
 
-A region stores a bucket once it has n nodes. With fewer copies, one failure would stop its writes, so the clients of a
-smaller region use the first region that stores the bucket. A bucket may name its regions, and is then stored only
-there.
+A region stores a bucket once it has n nodes. With fewer, one failure would stop its writes, so the clients of a smaller
+region use the first region that stores the bucket. A bucket that names its regions is stored only there.
 
 A `conflicts=none` bucket is decided by a majority of the replicas in the regions that it names. If it names none, the
-first region decides, and the others keep non-voting copies. Each side of a plan has its own order of regions. So a plan
-starts with the quorums of the old ring and ends with those of the new one, as the proof in `plans.advance` requires.
+first region decides, and the others keep non-voting copies.
+
+A *side* is the ring before or after a change (a *plan*). Each side has its own order of regions, and so its own first.
 """
 
 from __future__ import annotations
@@ -109,8 +109,7 @@ def bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
 
 
 def deciding_bits(properties: BucketProperties, side: Collection[str], regions: Sequence[str]) -> int:
-    """Return the bit set of the `regions` that decide a `conflicts=none` bucket. `side` lists one side's regions in
-    order."""
+    """Return the bit set of the `regions` that decide a `conflicts=none` bucket. `side` gives their order."""
     if len(regions) == 1:
         return ALL
     named = properties.region_names
@@ -139,8 +138,7 @@ def regions_keeping(sizes: Mapping[str, int], regions: Sequence[str], n: int, bi
 
 
 class ListsTogether:
-    """Interleaves the preference lists of several regions: the first replica of each region, then the second, and so
-    on."""
+    """Interleaves the preference lists of several regions: each region's first replica, then each second, and so on."""
 
     def __init__(self, lists: Sequence[PreferenceLists]) -> None:
         self._lists = lists
@@ -185,14 +183,12 @@ class RegionalLists:
         return found
 
     def copying(self, n: int, bits: int) -> list[str]:
-        """Return the regions that keep non-voting copies: those with `n` members that are not among the deciding
-        `bits`."""
+        """Return the regions that keep non-voting copies: those with `n` members that do not decide the bucket."""
         deciding = self.keeping(n, bits)
         return [region for region, size in self._sizes.items() if size >= n and region not in deciding]
 
     def serving(self, region: str, n: int, bits: int = ALL) -> PreferenceLists | ListsTogether:
-        """Return the lists that serve the clients of `region`: its own if it stores the bucket, or else the first
-        region's."""
+        """Return the lists for clients in `region`: its own if it stores the bucket, else the first that does."""
         keeping = self.keeping(n, bits)
         if bits & TOGETHER:
             return ListsTogether([self.of(one) for one in keeping])

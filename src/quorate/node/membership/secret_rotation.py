@@ -1,10 +1,9 @@
-"""Rotates the cluster's secrets without downtime, in two ring decisions.
+"""Rotates the cluster's pair of secrets (`secrets`) without downtime, in two ring decisions.
 
     begin    members accept a new pair of secrets as well as the old one
     finish   members stop accepting the old pair
 
-A node that accepts both pairs also proves both, so it can connect to any other node. No connection closes, and no
-request fails.
+A node that accepts both pairs authenticates with both, so it can connect to any other node, and no request fails.
 
 A member that is down when the old pair is dropped cannot reconnect until an operator gives it a newer cluster file. A
 removed node never gets the new secrets, and may still have data to hand over. So `finish` waits for both kinds of node

@@ -1,4 +1,4 @@
-"""Assembles the parts of membership, and tells each of them about every new ring."""
+"""Assembles the components of membership, and notifies each of them of every new ring."""
 
 from __future__ import annotations
 
@@ -51,11 +51,11 @@ class RingService:
         self._rings, self._storage = node.rings, node.storage
         self._own, self._on_member_connected = own, on_member_connected
         self.on_ring: list[Callable[[], None]] = []
-        """Called in order after each switch to a newer ring, once the parts of this class have seen it."""
+        """Called in order after each switch to a newer ring, once this class's own components have handled it."""
         self._lingering: dict[int, float] = {}
         """The former members that may still hand over data, each with the monotonic time until which it may."""
         self._guests: list[int] = []
-        """All former members that may connect: the lingering ones, and those that were removed while unreachable."""
+        """The former members that may connect: those in `_lingering`, and those removed while unreachable."""
         self._known = dict(node.view.names)
         """The members of the previous ring, to detect joins and departures."""
         self._secrets = node.view.metadata.secrets
@@ -126,9 +126,9 @@ class RingService:
         )
 
     def has_guests(self) -> bool:
-        """True if a former member may still hand over data, which must delay the collection of tombstones.
+        """True if a former member may still hand over data. Tombstones must be kept until it has.
 
-        That is so while one is connected, and for `grace` after one was removed while unreachable.
+        That holds while one is connected, and for `grace_ms` after one was removed while unreachable.
         """
         since_ms = self._ports.clock.wall_ms() - self._ports.options.grace_ms
         removed_lately = any(gone.owes_since_ms > since_ms for gone in self._view.ring.departed)
@@ -144,7 +144,7 @@ class RingService:
                 self._peers.detector.forget(number)
                 self._peers.losses.forget(number)
                 self._lingering[number] = now_ms + LINGER_MAX_MS
-                self._rings.tell(number)  # Announcements go only to current members.
+                self._rings.tell(number)  # The usual broadcast of a new ring reaches only current members.
         self._storage.trees.buckets_changed()
         self._storage.registers.traced.on_ring()
         self._storage.withheld.on_ring()

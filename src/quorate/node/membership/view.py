@@ -32,11 +32,11 @@ class NodeView(ClusterView):
         self.wrong_clock = ""
         """Describes how this node's clock differs from those of the other hosts. Empty if it agrees with them."""
         self.awaits_members = False
-        """True while the node waits for members that an outdated copy of its store may not know (`CurrentRing`)."""
+        """True while a possibly restored single-host store waits for members that it may not list (`CurrentRing`)."""
         self.region: str | None = None
         """This node's region. None until it becomes a member; until then it uses the first region."""
         self.drained_version = 0
-        """No transaction still needs a register of a bucket that was dropped at or before this ring version."""
+        """All transactions in buckets that were deleted at or before this ring version are finished."""
         self.conflicts_version = 0
         """The latest ring version in which this node saw a bucket enter or leave `conflicts=none`."""
         self.left_none_version = 0
@@ -50,7 +50,7 @@ class NodeView(ClusterView):
         self.take_over(metadata)
 
     def start_serving(self) -> None:
-        """Note that the ring is confirmed. Has no effect while the node waits for other members."""
+        """Record that the ring is known to be current, and serve if the clock is right. Ignored if `awaits_members`."""
         if not self.awaits_members:
             self._knows_ring = True
             self._update_serves()
@@ -91,7 +91,7 @@ class NodeView(ClusterView):
         self._drop_outdated_placements(list(quorums.values()))
         self.set_buckets(metadata.read_table(), quorums)
         self.converting = converted_bucket(metadata)
-        """The bucket (or `DEFAULTS`) whose `conflicts` the current plan changes. None if there is none."""
+        """The bucket (or `DEFAULTS`) whose `conflicts` is being changed with its data, or None."""
         self._begin_conversions(quorums)
         self._note_conflicts()
         self.has_registers = any(view.serialised for view in self._views.values())
@@ -118,7 +118,7 @@ class NodeView(ClusterView):
         return quorum.before if self.joint.reads_before else quorum.after
 
     def _begin_conversions(self, quorums: dict[bytes, Quorum]) -> None:
-        """Make writes strict in the buckets whose `conflicts` is changing, with a plan or (if empty) without one."""
+        """Make writes need a majority of replicas, without fallbacks, in buckets whose `conflicts` is changing."""
         table, switching, usual = self.metadata.buckets, self.metadata.switching, quorums[DEFAULTS]
         if self.converting is not None:
             for name, view in self._views.items():
@@ -146,7 +146,7 @@ class NodeView(ClusterView):
             self.conflicts_version, self._serialised = self.version, now
 
     def bucket(self, bucket: bytes) -> BucketView:
-        """Return the view of a bucket, given its name with or without an epoch."""
+        """Return the view of a bucket, given its name with or without the epoch suffix (`bucket_epochs`)."""
         view = self._views.get(bucket_name(bucket) if self.has_bucket_epochs else bucket)
         return self._default_view if view is None else view
 
@@ -175,7 +175,7 @@ class NodeView(ClusterView):
         return self.has_bucket_epochs and self.bucket_epochs.is_retired(split_storage_key(key)[1])
 
     def discards(self, key: bytes) -> bool:
-        """True if the key's bucket epoch has been dropped, and no transaction can still need its records."""
+        """True if the key belongs to a deleted or replaced bucket, and no rollback or transaction can still need it."""
         if not self.has_bucket_epochs:
             return False
         table, stored = self.bucket_epochs, split_storage_key(key)[1]
@@ -210,7 +210,7 @@ def place(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -
     if self_number in joint.copies:
         _place_copy(placement, joint, self_number)
     elif placement.stores:
-        # One partner in each other region is enough: the other replicas there pair up with the other replicas here.
+        # One anti-entropy partner in each other region is enough: the remaining replicas pair up likewise.
         index = joint.write_replicas.index(self_number)
         far = [replicas[index % len(replicas)] for replicas in joint.far]
         given_up = [number for replicas in joint.given_up for number in replicas if number != self_number]
@@ -219,9 +219,9 @@ def place(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -
 
 
 def _place_copy(placement: Placement, joint: JointPlacement, self_number: int) -> None:
-    """Adjust `placement` for a node that keeps a non-voting copy.
+    """Adjust `placement` for a node that keeps a non-voting copy of a `conflicts=none` bucket.
 
-    Its partners are the other copies in its region, one member in each other region, and its bootstrap sources.
+    Its anti-entropy partners are its region's other copies, one member of each other region, and its bootstrap sources.
     """
     placement.neighbours = neighbours = tuple([number for number in joint.copies if number != self_number])
     elsewhere = [replicas for replicas in joint.far if self_number not in replicas]

@@ -1,11 +1,10 @@
-"""The rules by which members detect that a store is an older copy of itself, or belongs to a copy of the cluster.
+"""The rules by which members detect that a store was restored from an older copy, or belongs to a copy of the cluster.
 
-Each start of a store begins an *incarnation*. Its number is the first epoch that the store may use, so it only grows,
-and two copies of a store never share one. When two members connect, they exchange a `Greeting` with what each remembers
-of all others, and `judge` draws the conclusions:
+Each start of a store begins an *incarnation*, numbered from the counter behind its actor ids
+(`dynamo.versions.epochs`). So the number only grows, and two copies of a store never share one. When two members
+connect, they exchange a `Greeting` with what each remembers of all others, and `judge` concludes:
 
-- If the peer remembers an incarnation that this store does not, or a longer one, the store was restored from a snapshot
-  or a backup.
+- If the peer remembers an incarnation that this store does not, or a longer one, the store was restored from a backup.
 - If the peer has received more frames from the current incarnation than it has sent, the machine was restored together
   with its memory.
 - If the peer was in contact with a copy of some member while that member was connected here, the peer belongs to a copy
@@ -33,8 +32,7 @@ from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
 INCARNATIONS_MAX: Final = 32
 """The number of its own incarnations that a store remembers."""
 INCARNATIONS_MET_MAX: Final = 8
-"""The number of incarnations that a store remembers of each other member, whose latest one may not know of its
-predecessor."""
+"""How many incarnations of each peer are remembered. One is too few: a restored peer has forgotten its last."""
 CONTACTS_MAX: Final = 64
 """The most members that a greeting describes: the peer itself, and those most recently in contact."""
 AGE_SLACK_MS: Final = 120_000
@@ -104,7 +102,7 @@ class Verdict(IntEnum):
     VISITED = 1
     """The peer has been connected to a copy of this store, and this store is the original."""
     SET_BACK = 2
-    """This store is an older copy of itself."""
+    """This store was restored from an older copy."""
     RESUMED = 3
     """This machine was restored together with its memory, and has forgotten part of its current incarnation."""
     ALIEN = 4
@@ -134,8 +132,7 @@ def decode_greeting(encoded: bytes) -> Greeting:
 
 
 def judge(own: Own, peer: int, incarnation: int, greeting: Greeting, sent: int) -> Verdict:
-    """Judge the greeting of `peer`, which is in this `incarnation`. `sent` counts the frames sent to it since this node
-    started."""
+    """Judge the greeting of `peer`, now in `incarnation`. `sent` counts the frames sent to it by this process."""
     present = own.incarnations[-1]
     about_us = greeting.contacts.get(own.number)
     if about_us is not None and about_us.incarnation == present and about_us.frames > sent:
@@ -156,8 +153,7 @@ def judge(own: Own, peer: int, incarnation: int, greeting: Greeting, sent: int) 
 
 
 def _outlasted(own: Own, greeting: Greeting) -> bool:
-    """True if the peer was connected to this store's previous incarnation for longer than the disk says that it
-    lasted."""
+    """True if the peer was connected to this store's previous incarnation for longer than the disk records."""
     if own.former_age_ms < 0 or greeting.met[-1:] != own.incarnations[-2:-1]:
         return False
     slack_ms = AGE_SLACK_MS + greeting.lasted_ms // 1000  # Clocks drift.

@@ -1,8 +1,8 @@
-"""Records the incarnations of this store and of its peers, and acts on the verdicts of `incarnations`.
+"""Records the *incarnations* (starts) of this store and of its peers, to detect a store restored from an older copy.
 
-A store may reuse its actor ids and vote on the ring only because it remembers what it has done. An older copy does not.
-Often the machine can tell (`base.ports.Witness`). If it cannot, the peers can, because each durably records the
-incarnations that it has met. A store that may be a copy therefore:
+A restored store has forgotten actor ids that it used, and Paxos votes that it cast. Often the machine can tell
+(`base.ports.Witness`). If it cannot, the peers can, because each durably records the incarnations that it has met
+(`incarnations`). A store that may have been restored therefore:
 
 - serves once any peer is connected, or after `PATIENCE_MS` without one. The transport refuses a copy that runs beside
   its original.
@@ -11,11 +11,10 @@ incarnations that it has met. A store that may be a copy therefore:
 - votes once a majority, including itself, has known of no later incarnation for `SETTLED_MS`. Only members that were
   connected when its disk was last written count, unless all voters agree.
 
-If a peer does know a later incarnation, the store is an older copy. It then takes new actors, treats its votes as lost,
-and bootstraps before it answers reads.
+If a peer does know a later incarnation, the store was restored. It then takes new actors, treats its votes as lost, and
+bootstraps before it answers reads.
 
-An incarnation is on disk before it uses an epoch, and a peer's incarnation is on disk before any of its messages is
-handled.
+An incarnation is on disk before it creates an actor id, and a peer's is on disk before any of its messages is handled.
 """
 
 from __future__ import annotations
@@ -56,18 +55,16 @@ INCARNATIONS_KEY: Final = b"incarnations"
 PATIENCE_MS: Final = 5_000.0
 NEVER: Final = -1.0
 RECENT_MS: Final = 10_000.0
-"""A member that disconnected less than this long ago still counts as connected, because a clean stop closes connections
-first."""
+"""A member that disconnected this recently still counts as connected: a clean stop closes connections first."""
 RIVAL_TIMEOUT_MS: Final = 4_000.0
 """How long a connected member has to answer when a second process with its identity connects."""
 LOOK_INTERVAL_MS: Final = 5_000.0
 LOOKS_PER_SAVE: Final = 12
 GAP_MAX_MS: Final = 2_500.0
-"""A timer that is later than this, or a larger jump of the wall clock, means that the process or its machine was
-suspended."""
+"""A timer delay or wall clock jump above this means that the process or its machine was suspended."""
 assert LOOK_INTERVAL_MS + GAP_MAX_MS + PEER_SILENCE_TIMEOUT_MS < COEXISTENCE_MS
 SETTLED_MS: Final = 5_000.0
-"""This exceeds the time that the original's peers need to refuse a copy."""
+"""How long a possibly restored store waits before it votes. Peers refuse a copy of a running store sooner."""
 
 
 ALIEN: Final = (
@@ -120,8 +117,7 @@ class _Known:
         self.lasted_ms = lasted_ms
         """The total duration of all closed connections to its latest incarnation."""
         self.met_ms = self.joined_ms = self.left_ms = NEVER
-        """The monotonic times at which this process met its latest incarnation, last connected to it, and last lost
-        it."""
+        """When this process first met that incarnation, last connected to it, and last lost it (monotonic)."""
         self.connected = False
 
     def lasted_until(self, now_ms: float) -> int:
@@ -171,7 +167,7 @@ class Incarnations:
         return self._incarnations[-1]
 
     def start(self) -> None:
-        """Start the periodic checks, and wait for peers if this store may be a copy."""
+        """Start the periodic checks. If this store may have been restored, serve after `PATIENCE_MS` at the latest."""
         self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._look)
         self._look_at_actors()
         self._look_at_votes()
@@ -243,8 +239,7 @@ class Incarnations:
     # --- inside ---
 
     def _serve(self) -> None:
-        """Start serving if the store is merely in doubt. If it is known to be an older copy, voter recovery decides
-        when."""
+        """Serve if the store only may have been restored. If it certainly was, `voter_recovery` decides when."""
         if self._rings.doubted:
             self._view.start_serving()
 
@@ -283,7 +278,7 @@ class Incarnations:
         self._ports.scheduler.call_later(SETTLED_MS, self._look_at_votes)
 
     def _set_back(self, member: int, met: list[int]) -> None:
-        """Handle the news from `member` that this store is an older copy: it has `met` a later incarnation."""
+        """Handle proof that this store was restored: `member` has `met` an incarnation that the store lacks."""
         self._ports.count("former_incarnations_found")
         log.warning(
             "%s has been connected with a later state of this store: it was set back to a copy or a snapshot. Nothing"
@@ -297,8 +292,7 @@ class Incarnations:
         self._save()
 
     def _begin_anew(self, member: int, met: list[int]) -> None:
-        """Start a new incarnation without a restart, because `member` remembers more of this process than it does
-        itself."""
+        """Start a new incarnation without a restart, because this machine was restored together with its memory."""
         self._ports.count("incarnations_begun_anew")
         log.warning(
             "%s remembers more of this process than the process itself: the machine was set back together with its"
@@ -311,7 +305,7 @@ class Incarnations:
         self._save()
 
     def _forget(self, met: list[int]) -> int:
-        """Distrust this store's votes, actor ids and records. Returns the first epoch that it will use from now on."""
+        """Treat this store's votes, actor ids and records as outdated. Returns the next unused incarnation number."""
         self._attested.clear()
         self._last.age_ms = -1
         self._rings.forget()

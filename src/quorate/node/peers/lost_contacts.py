@@ -43,8 +43,7 @@ class _Member:
 
 
 class LostContacts:
-    """The recent losses of contact with each member. Each is forgotten after `kept_ms` in contact. `now_ms` is
-    monotonic."""
+    """Recent losses of contact, by member. Each is forgotten after `kept_ms` in contact. `now_ms` is monotonic."""
 
     def __init__(self, kept_ms: int) -> None:
         self._kept_ms = kept_ms

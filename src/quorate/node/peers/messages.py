@@ -30,7 +30,7 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     empty: bool
     """True if the store holds no record and no hint."""
     stamps: Annotated[dict[Partition, tuple[Hash, Hash]], Meta(max_length=SLOTS)] = {}
-    """The stamps of tombstone collection for each partition (`node.tombstones.stamps`)."""
+    """By partition: the latest tombstone removal that the store confirmed, and knows of (`tombstones.stamps`)."""
     keeps_hints_for: Numbers = []
     """The members for which the node holds hints."""
     ring_version: Count = 0

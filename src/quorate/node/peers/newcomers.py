@@ -1,12 +1,11 @@
-"""Restricts *newcomers*: connected peers that are not in this node's ring, and say that they belong to a newer one.
+"""Restricts *newcomers*: connected peers that are not in this node's ring, and claim to belong to a newer one.
 
-A newcomer has proved the membership key, but so could any former member, or anyone who has read a member's disk. So it
-can read and write nothing until this node's ring contains it. Its requests are parked if they name a newer ring, and
+A newcomer has the cluster's membership key, but so has any former member, or anyone who has read a member's disk. So it
+can read and write nothing until this node's ring contains it. Its requests are queued if they name a newer ring, and
 dropped otherwise.
 
-A ring that a newcomer brings is believed only if this node cannot reach a majority of the voters that it knows. Any
-such majority knows the newer ring itself. Without one, the node may have been away so long that only newcomers are
-left.
+A ring that a newcomer sends is accepted only if this node cannot reach a majority of its voters. Any such majority has
+the newer ring itself. Without one, the node may have been away so long that only newcomers are left.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ class Newcomers:
         self._rings = node.rings
         self._dispatch = node.peers.dispatch
         self._introductions: dict[int, tuple[PeerMessage, float]] = {}
-        """Each newcomer's latest introduction, with its age, held back until it becomes a member."""
+        """Each newcomer's latest `Introduction` and its age. It is handled once the newcomer is a member."""
         node.peers.dispatch.refuses_newcomer = self._refuses
 
     def on_connected(self, member: int) -> None:

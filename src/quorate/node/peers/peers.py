@@ -1,6 +1,6 @@
 """Extends the paper's `Peers` with the history of lost connections, the comparison of clocks and latency samples.
 
-Collections and TTLs use the history to decide whether writes that this node has not seen may still arrive.
+Collection types (such as sets) and TTLs use the history to decide whether unseen writes may still arrive.
 """
 
 from __future__ import annotations
@@ -27,15 +27,14 @@ class NodePeers(Peers):
         self._lost: set[int] = set()
         """The disconnected members that may hold writes for this node. A member that was never connected holds none."""
         self._suspected: set[int] = set()
-        """The suspected members that `lost_contact_ms` already accounts for."""
+        """The members that the failure detector suspects, and that `lost_contact_ms` already accounts for."""
         self.lost_contact_ms = 0
         """When (Unix milliseconds) a connection last ended, or a write found a newly suspected replica."""
         self.losses = LostContacts(EXPIRED_KEPT_MS)
         for member in view.other_numbers:  # Any of them may have been cut off before this node started.
             self.losses.on_lost(member, (0, ports.clock.wall_ms()), (), ports.clock.monotonic_ms())
         self.contact_changed_ms = ports.clock.wall_ms()
-        """When (Unix milliseconds) this node last started, stalled, or gained or lost a peer. It may have missed writes
-        around that time."""
+        """When (Unix ms) this node last started, stalled, or gained or lost a peer. It may have missed writes then."""
         self.steady_since = 0
         """The HLC time of the first write to a collection since `contact_changed_ms`, or 0 if there has been none."""
 

@@ -1,4 +1,4 @@
-"""Anti-entropy in a full node. It also serves plans that move partitions, `quorate repair`, and `quorate status`."""
+"""Anti-entropy in a full node. It also copies data for ring changes (*plans*), and serves `repair` and `status`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class NodeAntiEntropy(AntiEntropy):
         self._node = node
         self._plan = plan
         self._history: dict[int, dict[int, _History]] = {}
-        """By scheme and partition."""
+        """By replica placement (`dynamo.ring.schemes`), then by partition."""
         self._last_ended_because = ""
 
     def on_ring(self) -> None:
@@ -63,7 +63,7 @@ class NodeAntiEntropy(AntiEntropy):
         wanted: Collection[tuple[int, int]] | None = None,
         periodic: bool = False,
     ) -> Exchange:
-        """A `bucket` is compared in its live bucket epoch."""
+        """Create an exchange with `peer`. For a `bucket`, only its live contents are compared, not replaced ones."""
         stored = bucket and self._node.view.bucket_epochs.live(bucket)
         return super().exchange(peer, on_compared, stored, wanted, periodic)
 
@@ -145,7 +145,7 @@ class NodeAntiEntropy(AntiEntropy):
         }
 
     def _comparisons(self, n: int) -> list[dict[str, Any]]:
-        """The history of one scheme. Partitions with equal figures share an entry, so a quiet cluster fits a page."""
+        """The history of the buckets with replica placement `n`. Partitions with equal figures share one entry."""
         groups: dict[tuple[int, int, int, int, int], list[int]] = {}
         for partition, history in sorted(self._history[n].items()):
             groups.setdefault(history.row(), []).append(partition)

@@ -11,7 +11,7 @@ from quorate.node.regions.messages import FarWrite
 
 
 class NodeHandoff(Handoff):
-    """Decides for each hint whether it waits, is dropped, or goes to other members than in the paper."""
+    """Decides for each hint whether to delay it, drop it, or send it to members other than its intended replica."""
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node.parts)
@@ -19,18 +19,18 @@ class NodeHandoff(Handoff):
 
     def _send(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
         key, storage = split_hint_key(stored_key)[1], self._node.storage
-        if storage.lone_spans.holds(key):  # It may hold late writes (`node.buckets.late_writes`).
+        if storage.lone_spans.holds(key):  # Keep it until its writes are copied (`node.buckets.late_writes`).
             self._on_outcome(delivery, stored_key, stored, gone=False)
         elif self._view.discards(key):
             self._on_outcome(delivery, stored_key, stored, gone=True)
         elif self._withholds(key, hint) and not self._view.is_member:
             storage.withheld.note(key)
-            self._merge_here(delivery, stored_key, stored, hint)  # It is withheld together with the records.
+            self._merge_here(delivery, stored_key, stored, hint)  # Keep it here as a record, unsent.
         else:
             super()._send(delivery, stored_key, stored, hint)
 
     def _withholds(self, key: bytes, hint: Hint) -> bool:
-        """True if `key` must not leave this node. The hint may be the only trace here of a transaction on it."""
+        """True if `key` may hold half a transaction, and so must not leave this node (`node.transactions.withheld`)."""
         storage = self._node.storage
         if storage.withheld.given_up and (trace := trace_in(hint.body)):
             storage.registers.traced.note(key, trace)
@@ -41,7 +41,7 @@ class NodeHandoff(Handoff):
         if key[0] << 8 | key[1] in self._node.bootstrap.held_back or self._node.storage.withheld.holds(key):
             return []
         if view.is_member and view.bucket_of(key).converting:
-            return []  # `node.buckets.conversion` sends it to all replicas.
+            return []  # `conflicts` is changing, and `node.buckets.conversion` sends the hint to all replicas.
         if not view.is_member and not (replica in placement.all_replicas and self._peers.usable(replica)):
             # A node that has left cannot wait for absent replicas: its peers will soon refuse it.
             return [member for member in placement.write_replicas if self._peers.usable(member)]

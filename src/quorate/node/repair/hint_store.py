@@ -15,7 +15,7 @@ from quorate.storage.commit_queue import CommitQueue
 
 
 class NodeHintStore(HintStore):
-    """Also stores the hints of `conflicts=none` keys, and the deduplication entries of hinted writes."""
+    """Also stores hints for `conflicts=none` keys, and records hinted writes so that their retries are recognised."""
 
     def __init__(self, ports: Ports, commits: CommitQueue, values: Values, deduplication: DeduplicationStore) -> None:
         super().__init__(ports, commits, values)

@@ -31,8 +31,7 @@ _HEAD_KEY: Final = PREFIX + b"head"
 _FORMAT: Final = 3
 _DOCUMENTS_PER_BATCH: Final = 256
 _BIG_ENDIAN: Final = array("Q", [1]).tobytes()[-1] == 1
-"""True on a big-endian machine. The disk format is little-endian, since a data directory may move to another
-machine."""
+"""True on a big-endian machine. The disk format is always little-endian, so data directories are portable."""
 
 
 class Shape(msgspec.Struct, frozen=True, array_like=True):
@@ -42,7 +41,7 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
     leaf_count: int
     default_scheme: Scheme
     special: dict[bytes, Scheme]
-    """The buckets that do not have the default scheme."""
+    """The buckets whose replica placement (`dynamo.ring.schemes`) differs from the default."""
 
 
 class _Head(msgspec.Struct, frozen=True, array_like=True):
@@ -50,7 +49,7 @@ class _Head(msgspec.Struct, frozen=True, array_like=True):
     shape: Shape
     documents: int
     unhashed: list[int]
-    """The partitions whose trees were not exact at the stop. Any other partition without a document is empty."""
+    """The partitions whose trees were out of date at the stop. Any other partition without a document is empty."""
 
 
 def shape_of(trees: Trees) -> Shape:

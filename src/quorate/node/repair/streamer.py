@@ -110,9 +110,9 @@ class RangeStreamer:
     # --- scan ---
 
     def records(self, ranges: Iterable[Range], pace: Pace | None = None) -> _Scan[Chunk]:
-        """Scan the records in `ranges`, past the cache. A damaged one is reported, so that anti-entropy restores it.
+        """Scan the records in `ranges`, bypassing the cache. Damaged ones are reported, so anti-entropy restores them.
 
-        Without `pace`, each chunk waits for its admission as background work.
+        Without `pace`, each chunk waits for the rate limiter of background work.
         """
         return _Scan(self, self._record_chunks(ranges), pace or self.admit)
 
@@ -121,7 +121,7 @@ class RangeStreamer:
         return _Scan(self, self._hint_chunks(replica, prefix), pace or self.admit)
 
     def buckets(self) -> _Scan[bytes]:
-        """Find the `bucket_prefix` of each bucket epoch that has records in a partition, with one seek for each."""
+        """Yield the key prefix of each stored bucket in each partition, with one seek for each."""
         seeks = 0
 
         async def pace(prefix: bytes) -> None:
@@ -133,16 +133,16 @@ class RangeStreamer:
         return _Scan(self, self._bucket_prefixes(), pace)
 
     async def admit(self, chunk: Chunk) -> None:
-        """The usual pace: wait until reading `chunk` is admitted as background work."""
+        """The default `Pace`: charge `chunk` to the rate limiter of background work, and wait for it."""
         await self.rest(-(-chunk.count // SCAN_RECORDS_PER_OPERATION))
 
     async def rest(self, operations: int, delay_ms: float = 0) -> None:
-        """Wait for the admission of `operations`, and then for `delay_ms` or the next iteration of the event loop."""
+        """Wait until the rate limiter admits `operations`, then for `delay_ms` or one turn of the event loop."""
         await admission(self._ports, self._background, operations)
         await pause(self._ports, delay_ms)
 
     def _record_chunks(self, ranges: Iterable[Range]) -> Iterator[Chunk]:
-        """Small ranges share a chunk, in which each seek counts as a record."""
+        """Read `ranges` in chunks. Small ranges share a chunk, and each seek counts as a record towards its limit."""
         chunk, seeks = Chunk(), 0
         for start, end in ranges:
             position = start

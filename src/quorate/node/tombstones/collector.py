@@ -1,14 +1,14 @@
-"""Runs the protocol that removes tombstones and expired values. `node.tombstones.rules` says why it is safe.
+"""Garbage-collects tombstones and expired values. `node.tombstones.rules` says why the protocol is safe.
 
-The first replica of a key leads, with batches of dead records that its sweep has found.
+A key's first replica leads, with batches of records that its background scan (`sweep`) found dead before a cut-off
+time, the *horizon*. A *stamp* identifies each batch (`stamps`).
 
-1. It asks every member to confirm that it has no older copy. Members sync before they answer.
-2. After `collect_quiet_ms` it asks again. A member confirms only if it has run for all that time, and records the
-   collection's stamp.
+1. It asks every member to confirm, after an fsync, that it has no older copy. A confirmed batch is a *proof*.
+2. It waits `collect_quiet_ms`, so that messages in flight expire, and asks again. A member confirms only if it has run
+   for all that time, and records the stamp.
 3. All replicas remove what is dead from each record that has not changed.
 
-Many batches run concurrently, so the rate depends neither on the round trip nor on the quiet time. Proofs are kept only
-in memory: after a restart, the next sweep proposes their records again.
+Many batches run concurrently, so the wait does not limit the rate. After a restart, the sweep proposes them again.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ log = logging.getLogger(__name__)
 _ROOM_INTERVAL_MS = 1_000.0
 _FLIGHT_INTERVAL_MS = 20.0
 _REMEMBERED_QUIET_TIMES = 10
-"""A member forgets its confirmation if the second round has not come after this many quiet times."""
+"""A member forgets its confirmation if no second round comes within this many times `collect_quiet_ms`."""
 _RETRY_INTERVAL_MS = 1_000.0
 _TIMER_TOLERANCE_MS = 5.0
 """How early the event loop may run a timer."""
 _QUIET_SHARE = 0.95
-"""The share of the quiet time that must have passed on a member's own clock. Clocks do not run equally fast."""
+"""The fraction of `collect_quiet_ms` that must have passed on a member's own clock. This allows for drift."""
 
 
 class _InFlight:
@@ -110,25 +110,23 @@ class TombstoneCollector:
         self._requests.clear()
 
     def horizon_ms(self) -> int:
-        """The Unix milliseconds before which a sibling must have died to be collected.
+        """The Unix milliseconds before which a sibling must have been deleted or have expired to be removed.
 
-        It is at least the quiet time ago, so no write that is in flight when a proof begins can be dead already.
+        It is at least `collect_quiet_ms` ago, so no write that is in flight during the first round can qualify.
         """
         options = self._ports.options
         return self._ports.clock.wall_ms() - max(options.grace_ms, options.collect_quiet_ms)
 
     def forget_proofs(self) -> None:
-        """Drop all waiting proofs, because a member has restarted and would refuse their second round.
+        """Drop all batches that await their second round, because a member has restarted and would refuse it.
 
-        The others would otherwise record a collection that never happens, and a member that was set back would think
-        that it had missed it.
+        The others would otherwise record a removal that never happens, and a restored member would think it missed it.
         """
         self._stuck += self.waiting.overdue
         self.waiting = WaitingProofs()
 
     def backlog(self) -> int:
-        """An estimate of the records that should have been removed by now, among those whose first replica is this
-        node."""
+        """Estimate how many records are overdue for removal, among those whose first replica is this node."""
         return self.waiting.overdue + max(self._stuck, self._stuck_in_last_pass)
 
     def on_pass_ended(self) -> None:
@@ -136,7 +134,7 @@ class TombstoneCollector:
         self._stuck_in_last_pass, self._stuck = self._stuck, 0
 
     def waits_for(self) -> list[int]:
-        """The disconnected members that must return, or be replaced or removed, before anything can be collected."""
+        """The disconnected members that must return, or be replaced or removed, before any tombstone is removed."""
         return [member for member in self._prevented_by if not self._peers.connected(member)]
 
     # --- the first replica ---
@@ -155,7 +153,7 @@ class TombstoneCollector:
         self._first_questions.start(self._prove(batch))
 
     def _has_room(self) -> bool:
-        """True if this node is below its share of batches. Every member must remember the batches of all members."""
+        """True if this node may start another batch. Each member remembers all batches, so they share one limit."""
         share = max(1, COLLECT_PROOFS_REMEMBERED_MAX // (1 + len(self._view.other_numbers)))
         batches = len(self.waiting) + self._first_questions.count + self._second_questions.count
         return batches < share and self.waiting.size_bytes < COLLECT_WAITING_BYTES_MAX
@@ -384,7 +382,7 @@ class TombstoneCollector:
         return [place for place in places if not hints.holds(entries[place][0])]
 
     def _remove(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
-        """Collect from the `entries` whose digests still match, and return their indexes. Raises `StorageError`."""
+        """Remove what is dead from the unchanged `entries`, and return their indexes. Raises `StorageError`."""
         done: list[int] = []
         remove = self._storage.records.remove_read
         for bucket, replicas, run_of_places in self._runs(entries):

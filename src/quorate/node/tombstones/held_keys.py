@@ -1,7 +1,7 @@
-"""Tells a peer which of its records this node holds too, before the peer removes its own copies.
+"""Tells a peer which of its records this node holds too, so that replicas that agree exchange only digests.
 
-The sweep and conversions then send only the records that are missing, so replicas that agree exchange only digests. A
-store that was set back instead removes the records that no replica holds (`missed_collections`).
+A peer that hands over or converts records then sends only the missing ones. A peer that was restored from a backup
+removes those that no replica holds, because they may have been deleted since (`missed_collections`).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class HeldKeys:
     """Handles `HoldsAsk`."""
 
     def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
-        """`meet(stamps)` is called with the collections that a request reveals."""
+        """`meet(stamps)` is called when a request reveals a removal of tombstones that this store may have missed."""
         self._ports = node.ports
         self._read_only_mode = node.read_only_mode
         self._view = node.view
@@ -71,8 +71,8 @@ class HeldKeys:
     def _can_tell(self, partition: int, strictly: bool) -> bool:
         """True if this node can answer for a partition. With `strictly`, the peer will remove what is not held here.
 
-        A store that has missed no collection still has all old records, even while it bootstraps: it lacks only newer
-        ones. A new disk has missed every collection.
+        That is safe even during a bootstrap, if this store has missed no removal of tombstones: it then lacks only
+        newer records. A new disk counts as having missed every removal.
         """
         return partition not in (self._storage.stamps.missed if strictly else self._bootstrap.held_back)
 

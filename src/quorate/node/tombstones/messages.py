@@ -1,4 +1,4 @@
-"""The messages with which members agree to remove records."""
+"""The messages with which members agree to remove tombstones. A *stamp* numbers each removal (`stamps`)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Places = Annotated[list[Small], Meta(max_length=max(COLLECT_ENTRIES_MAX, HOLDS_E
 
 
 def check_stamp(checks: Checks, stamp: int) -> None:
-    """Reject a stamp with an impossible time or member: no later stamp could exceed it, and collection would stop."""
+    """Reject a stamp with an impossible time or member. No later stamp could exceed it, so removals would stop."""
     checks.time(time_of(stamp))
     checks.member(number_of(stamp))
 
@@ -42,13 +42,12 @@ class CollectReply(PeerReply, frozen=True, tag=26):
 
 
 class Collect(PeerRequest, frozen=True, tag=25):
-    """Tells a replica to remove what has been dead since before `horizon_ms` from each record whose digest still
-    matches."""
+    """Tells a replica to remove siblings deleted or expired before `horizon_ms` from each unchanged record."""
 
     horizon_ms: Count
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=COLLECT_ENTRIES_MAX)]
     whole: bool = False
-    """True if every record is entirely dead, as in `CollectAsk`."""
+    """True if nothing in any of the records is live, so each is removed entirely."""
 
     replies = (CollectReply,)
 
@@ -66,11 +65,11 @@ class CollectAsk(PeerRequest, frozen=True, tag=24):
     horizon_ms: Count
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=COLLECT_ENTRIES_MAX)]
     stamp: Hash
-    """Identifies this collection (`node.tombstones.stamps`)."""
+    """Identifies this removal."""
     again: bool
     """True in the second round, which follows `collect_quiet_ms` after all members have confirmed the first."""
     whole: bool = False
-    """True if the sender found every record entirely dead. A replica with the same digest need not decode it."""
+    """True if the sender found nothing live in any record. A replica with the same digest need not decode it."""
 
     replies = (CollectReply,)
 
@@ -82,7 +81,7 @@ class CollectAsk(PeerRequest, frozen=True, tag=24):
 class HoldsReply(PeerReply, frozen=True, tag=47):
     """Lists the indexes of the `entries` that this replica holds with exactly that digest.
 
-    `NOT_READY` means that its own store was set back too. `confirmed` is then the latest stamp that it has confirmed.
+    `NOT_READY` means that its store was restored from a backup too. `confirmed` is then its latest confirmed stamp.
     """
 
     places: Places
@@ -95,7 +94,7 @@ class HoldsReply(PeerReply, frozen=True, tag=47):
 class HoldsAsk(PeerRequest, frozen=True, tag=46):
     """Asks a replica which of some records, given as (storage key, digest), it holds on disk.
 
-    A nonzero `stamp` names a collection that the sender has missed. The sender will remove what no replica holds.
+    A nonzero `stamp` names a removal that the sender has missed. The sender will remove what no replica holds.
     """
 
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=HOLDS_ENTRIES_MAX)]

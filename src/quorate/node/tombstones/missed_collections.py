@@ -1,24 +1,24 @@
-"""Cleans a store that was set back to a snapshot, and may hold values whose tombstones have been removed since.
+"""Cleans a store that was restored from a backup, and so missed a garbage collection (*collection*) of tombstones.
 
-A store that was only switched off or cut off has missed nothing, because collection waits for every member. One that
-was set back finds out when it connects (`node.tombstones.stamps`). For each affected partition:
+Its old values could bring deleted keys back. A store that was only down or cut off misses nothing, because collection
+waits for every member. A restored one finds out by comparing *stamps* on connecting (`stamps`). For each partition:
 
 1. It *holds the partition back*: it neither serves, accepts nor sends its records.
-2. If this process has already met peers, one of them may have been set back too. It tells them, and waits for
-   `collect_quiet_ms`, until no old version is left in anyone's memory.
+2. If this process has already met peers, one of them may have been restored too. It notifies them, and waits for
+   `collect_quiet_ms`, until no old version is left in any node's memory.
 3. It asks the other replicas, by the newest ring, about each record and hint from before the collection. It removes
    those that none of them holds exactly. If one was only overwritten, repair brings the newer version.
 4. It releases the partition, which then bootstraps before it counts for reads.
 
-If all replicas were set back, the one with the latest stamp keeps its records, and the others follow it. So a cluster
+If all replicas were restored, the one with the latest stamp keeps its records, and the others follow it. So a cluster
 that is restored from its backups loses nothing.
 
 Such a store may also have missed two kinds of change to buckets. It then cleans all partitions:
 
-- A bucket has left `conflicts=none`, even if only for a while. Proposals that were never decided would now merge like
-  writes, so records with older ballots count as old. The conversion has put every decided value on all replicas.
-- The entries of deleted buckets were freed (`node.buckets.vacant_buckets`). Their records would be live again, so the
-  records of all buckets without an entry count as old.
+- A bucket has left `conflicts=none`, even if only for a while. Paxos proposals that were never decided would now merge
+  like writes, so records with older ballots count as old. All replicas got every decided value during that change.
+- The ring has forgotten that some buckets were deleted (`node.buckets.vacant_buckets`). Their records would be live
+  again, so the records of all buckets without an entry in the ring count as old.
 
 Invariant: after a crash the work begins again, because the stamps show the missed collection until it is done.
 """
@@ -61,7 +61,7 @@ FREEING_KEY: Final = b"missed freeing"
 
 
 class MissedCollections:
-    """Holds partitions back (`Bootstrap.held_back`) until their old copies are removed."""
+    """Takes partitions out of service (`Bootstrap.held_back`) until their possibly deleted records are removed."""
 
     def __init__(self, node: NodeContext, introductions: Introductions) -> None:
         self._ports = node.ports
@@ -84,7 +84,7 @@ class MissedCollections:
         """The properties of the buckets in the previous ring."""
         self._version = node.view.version
         self._missed_conversion = False
-        """True if this store has missed a change of buckets, of either kind."""
+        """True if this store has missed either of the two changes to buckets that the module describes."""
         self._missed_plan = False
         self._missed_freeing = False
 
@@ -118,8 +118,7 @@ class MissedCollections:
             log.error("could not record that this store has missed a change of buckets: %s", error)
 
     def _may_be_older(self) -> bool:
-        """True if this store may have been set back. With `durability=fsync` it then abstains, but need not
-        bootstrap."""
+        """True if this store may have been restored: it has data, but is bootstrapping or may have lost Paxos votes."""
         abstains = self._storage.registers.abstains(storage_key(0, DEFAULTS, b""))
         return (abstains or bool(self._bootstrap.partitions)) and not self._storage.trees.empty()
 
@@ -205,7 +204,7 @@ class MissedCollections:
             log.error("old copies could not be looked for: %s", error)
 
     def _release(self, partition: int) -> None:
-        """Let a partition take part again, now that it has no old copies."""
+        """Return a partition to service, now that it has no old copies."""
         self._bootstrap.release(partition)
         if self._eldest.pop(partition, False):
             self._bootstrap.finish(partition)
@@ -229,8 +228,7 @@ class MissedCollections:
     # --- getting rid of old copies ---
 
     async def _without_old_copies(self, partition: int) -> bool:
-        """Remove every record and hint of a partition that may have been collected. False if that must be tried
-        again."""
+        """Remove a partition's records and hints that the other replicas have deleted. False if it must be retried."""
         stamps, view, prefix = self._storage.stamps, self._view, partition.to_bytes(2, "big")
         version = view.version
         stamp = stamps.missed.get(partition, 0)
@@ -242,7 +240,7 @@ class MissedCollections:
         return stamps.missed.get(partition, 0) == stamp and view.version == version >= self._newest_ring
 
     def _is_old(self, copy: Copy) -> bool:
-        """True if the other replicas may have removed this copy for good while this store was set back."""
+        """True if the other replicas may have removed this copy permanently since this store's backup was taken."""
         key, body = copy.key, copy.body
         if not is_storage_key(key, self._view.ring.partitions):
             return False
@@ -253,7 +251,7 @@ class MissedCollections:
                 return True
             return may_be_collected(decode_record(body), self._storage.stamps.missed.get(key[0] << 8 | key[1], 0))
         except msgspec.DecodeError:
-            return False  # The sweep reports it.
+            return False  # The background scan (`sweep`) logs it.
 
     def _has_old_ballot(self, key: bytes, ballot: Ballot) -> bool:
         precedes_plan = self._missed_plan and ballot.ring_version < (self._view.metadata.last_conversion or 0)

@@ -1,7 +1,7 @@
-"""When a tombstone or an expired value may be removed, and why the deleted value cannot return.
+"""When a tombstone or an expired value may be garbage-collected, and why the deleted value cannot return.
 
-A sibling is *dead* if no reader will see it: a tombstone from when it was written, and a value from its expiry. It is
-kept for at least `grace`, until it is older than the *horizon*, and is then collected in one of two ways.
+A sibling is *dead* if no reader will see it: a tombstone from when it was written, and a value from its expiry. It may
+be collected once it died before the *horizon*, which is at least `grace_ms` ago. There are two ways:
 
 - If the record keeps another sibling, only the dead ones go, and the clock stays. This is always safe: an event that
   the clock covers and that is not among the siblings counts as overwritten everywhere.
@@ -10,7 +10,7 @@ kept for at least `grace`, until it is older than the *horizon*, and is then col
   holds the same record, each other member that it holds none, and all that they have no hint of the key. They sync
   before they answer, and are asked again after `COLLECT_QUIET_MS`. Only then do the replicas remove the record.
 
-The same proof lets a live record drop its old trees of observed resets (`node.pages.mark_trees`). A member that cannot
+The same proof lets a live record drop its old trees of counter resets (`node.pages.reset_trees`). A member that cannot
 confirm prevents collection, which costs only space.
 
 No event in a record's clock has a later HLC time than its latest sibling, or than a sibling collected earlier. So if
@@ -18,32 +18,31 @@ all siblings were dead before the horizon, every older version is from before th
 said. An older version, or the record itself, could be in these places when it is removed:
 
 1. A replica. It has confirmed that it holds this record, so it holds no older one.
-2. A replica that misses `Collect`. It may spread the dead record again, which a later sweep collects. That record's
-   clock covers no later write of the key, because a store without a record mints a new actor.
+2. A replica that misses `Collect`. It may spread the dead record again, which is then collected again. That record's
+   clock covers no later write of the key, because a store without a record writes as a new actor.
 3. A member that loses power after it has confirmed. It synced before it answered.
-4. A store that is set back to a snapshot, and has forgotten its confirmation. It finds out before it serves any peer
-   (`stamps`), and removes its old copies (`missed_collections`). A founder that is set back to when it was alone can
-   collect by itself, but its stamp shows the old ring, so the others ignore it and return what they hold.
+4. A store that is restored from a backup, and has forgotten its confirmation. It finds out before it serves any peer
+   (`stamps`), and removes its old copies (`missed_collections`). A founder restored to when it was alone can collect
+   alone, but its stamp shows the old ring, so the others ignore it and return what they hold.
 5. A damaged copy. It counts as absent, and is never returned.
 6. A hint. Its holder does not confirm until the hint is delivered.
 7. A write, read repair or forwarded request in flight. It is dropped after its deadline, at most
    `REQUEST_TIMEOUT_MAX_MS`, or twice that for a read repair. `COLLECT_QUIET_MS` is longer, and no member has an older
    version to send in that time. The second round finds any that has arrived as a hint.
-8. A record that an exchange is moving. It is stored within `EXCHANGE_RECORDS_HELD_MAX_MS`, or dropped.
-9. The memory of a suspended machine. A member confirms the second round only if the quiet time has passed on its own
-   monotonic clock, in the same process.
+8. A record that anti-entropy is moving. It is stored within `EXCHANGE_RECORDS_HELD_MAX_MS`, or dropped.
+9. The memory of a suspended machine. A member confirms the second round only if `COLLECT_QUIET_MS` has passed on its
+   own monotonic clock, in the same process.
 10. A forwarded or retried put. It creates a new event, and an old context brings no version back.
 11. The record cache or the commit queue. A removal goes through both.
 12. A former replica of the key. It does not confirm until it has handed its record over (`sweep`). Nothing is collected
-    during a plan.
+    during a ring change.
 13. A node that has left the cluster. Nothing is collected while it is connected, and case 4 applies if it reconnects.
-    After a node is removed by force, nothing is collected for `grace`, so that it can return with values that only it
-    has.
+    After a forced removal, nothing is collected for `grace_ms`, so the node can return with values that only it has.
 14. A late or repeated `Collect`. It applies only to a record with the digest that was confirmed.
 
 Wall clocks decide only how long dead siblings are kept. Each member refuses a horizon that is ahead of its own by more
 than the allowed skew. Collecting the latest sibling leaves a clock that covers a later event than any sibling, but a
-new put would have to be stamped more than `grace` in the past to be earlier than that event.
+new put would need a timestamp more than `grace_ms` in the past to be earlier than that event.
 """
 
 from __future__ import annotations
@@ -109,19 +108,18 @@ def _dead_since_each(siblings: list[Sibling]) -> list[int]:
 
 
 def may_be_collected(record: Record, stamp: int) -> bool:
-    """True if the collection with `stamp` may have removed `record`, or a newer version, from the other replicas.
+    """True if the removal identified by `stamp` may have taken `record`, or a newer version, from the other replicas.
 
-    That is impossible if the record has an event from after the stamp's time.
+    That is impossible if the record has an event from after the stamp's time (`stamps`).
     """
     return context_of(record).time >> LOGICAL_BITS < time_of(stamp)
 
 
 def collected(record: Record, horizon_ms: int) -> Record | None:
-    """`record` without what has been dead since before `horizon_ms`: None if nothing is left, `record` itself if all
-    is.
+    """`record` without what died before `horizon_ms`. None if nothing is left, and `record` itself if nothing died.
 
     Elements go only with the whole record, because another replica may know of a longer TTL. So do strings that share
-    that TTL (`node.expiry.key_epochs`). Only trees of observed resets go earlier.
+    that TTL (`node.expiry.key_epochs`). Only trees of counter resets go earlier.
     """
     if len(record.siblings) == 1 and not record.elements:
         return None if dead_since_ms(record.siblings[0]) < horizon_ms else record

@@ -1,7 +1,7 @@
-"""Stores the collection stamps (`node.tombstones.stamps`) on disk, in the same batches as the data that they describe.
+"""Stores *stamps*, which record the latest removal of tombstones in each partition (`node.tombstones.stamps`).
 
-Each partition has one document in the META space. A damaged one counts as absent, which at worst causes an unnecessary
-comparison of that partition.
+Each partition has one document in the META space, written in the same batch as the data. A damaged one counts as
+absent, which at worst causes an unnecessary comparison of that partition.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ PREFIX: Final = b"stamps "
 
 
 class StampStore(CollectionStamps):
-    """Collection stamps that queue each change for the disk."""
+    """`CollectionStamps` that queue each change for the disk."""
 
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._commits = commits

@@ -1,15 +1,15 @@
-"""Collection stamps, by which a store finds out that tombstones were removed without it.
+"""Stamps, by which a store finds out that it has missed a garbage collection (*collection*) of tombstones.
 
-A store that is set back to a snapshot holds old copies again, and has forgotten that it confirmed their removal. So
-each collection has a stamp, which grows within a partition, and each store keeps two stamps for each partition:
+A store restored from a backup holds old copies again, and has forgotten that it confirmed their removal. So each
+collection has a *stamp*, a number that grows within a partition, and each store keeps two for each partition:
 
-- `confirmed`: the latest proof that it has confirmed. This is written with the data, and so is set back with it.
+- `confirmed`: the latest collection that it has agreed to. This is written with the data, and so is restored with it.
 - `collected`: the latest collection that it knows of. Every member writes this before anything is removed.
 
 Members compare stamps when they connect. A store has missed a collection if its `confirmed` is below a peer's
 `collected`.
 
-The low bits of a stamp are its *time*. It is at least the collection's horizon, and above that of every earlier stamp
+The low bits of a stamp are its *time*. It is later than all that the collection removes, and than every earlier stamp
 in the partition, like a Lamport clock. The high bits are the highest member number that the collecting ring had issued.
 A member with a higher number was not asked, so it ignores that collection. And because the high bits count first, a
 collection by an outdated ring never hides one by a newer ring.
@@ -60,7 +60,7 @@ class CollectionStamps:
         """Partition → the stamp of its latest collection, if this store has missed it. Usually empty."""
 
     def next_stamp(self, partitions: Iterable[int], last_number: int, horizon_ms: int) -> int:
-        """The stamp for a new proof in `partitions`, by a ring that has issued member numbers up to `last_number`."""
+        """The stamp for a new collection in `partitions`, by a ring with member numbers up to `last_number`."""
         return make_stamp(last_number, max(horizon_ms, self.latest_ms(partitions) + 1))
 
     def latest_ms(self, partitions: Iterable[int]) -> int:
@@ -73,8 +73,7 @@ class CollectionStamps:
             self._latest_ms[partition] = max(self._latest_ms.get(partition, 0), time_ms)
 
     def may_confirm(self, partitions: Iterable[int], stamp: int) -> bool:
-        """True if, in all `partitions`, `stamp` is above every confirmed one and this store has missed no
-        collection."""
+        """True if `stamp` is above the confirmed one in all `partitions`, and none has missed a collection."""
         return all(partition not in self.missed and self._is_above(partition, stamp) for partition in partitions)
 
     def _is_above(self, partition: int, stamp: int) -> bool:
@@ -82,14 +81,13 @@ class CollectionStamps:
         return stamp > confirmed and time_of(stamp) > time_of(confirmed)
 
     def has(self, partitions: Iterable[int], stamp: int) -> bool:
-        """True if, in all `partitions`, this store has confirmed `stamp` or a later one, and has missed no
-        collection."""
+        """True if all `partitions` have confirmed `stamp` or a later one, and none has missed a collection."""
         return all(
             partition not in self.missed and self.stamps.get(partition, NONE)[0] >= stamp for partition in partitions
         )
 
     def confirm(self, partitions: Iterable[int], stamp: int) -> None:
-        """Record that this store confirms the proof with `stamp`."""
+        """Record that this store agrees to the collection with `stamp`."""
         for partition in partitions:
             confirmed, collected = self.stamps.get(partition, NONE)
             assert confirmed < stamp, "stamps are confirmed in ascending order"
@@ -125,8 +123,8 @@ class CollectionStamps:
     def compare_alone(self, theirs: Mapping[int, Stamps]) -> list[int]:
         """On the founder: compare with a later member that holds data, and reset and return the partitions that differ.
 
-        Every member adopted the founder's stamps when it joined. If they differ now, the founder was set back to when
-        it was alone, and nothing that it has confirmed since then counts.
+        Every member adopted the founder's stamps when it joined. If they differ now, the founder was restored from a
+        time when it was alone, and nothing that it has confirmed since then counts.
         """
         differing = []
         for partition, (_, own) in self.stamps.items():

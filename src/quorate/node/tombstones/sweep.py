@@ -67,13 +67,13 @@ class Sweep:
         self._bootstrap = node.bootstrap
         self._collector = collector
         self._batches = {False: Batch(False), True: Batch(True)}
-        """The open batches for the collector. The key is True for records that are entirely dead."""
+        """The batches being filled for the collector. The key is True for records with nothing live left."""
         self._full: list[Batch] = []
         self._clearing = False
         self._only_withheld: set[int] = set()
-        """The partitions in which a node that was removed by force has only withheld records left."""
+        """On a node removed by force: the partitions with only records that it must keep (`transactions.withheld`)."""
         self._unfinished: set[int] = set()
-        """The partitions in which the current walk has found strays."""
+        """The partitions in which the current scan has found strays."""
         self._one_kept = self._keeping_one()
         self.passes = 0
         self.pass_ended_ms = 0
@@ -135,7 +135,7 @@ class Sweep:
             reached = int.from_bytes(chunk.copies[0].key[:2], "big") if chunk.copies else first - 1
             expected = max(self.records_of_last_pass, self.records * partitions / ((reached - first) % partitions + 1))
             record_ms = min(SWEEP_PAUSE_MS / SWEEP_CHUNK_RECORDS, self.interval_ms() / 2 / max(1, expected))
-            # The pauses limit a pass, so a chunk costs only one operation. Busy clients would otherwise outrun it.
+            # Charge a chunk as one operation: the pauses already limit the pass, and it must keep up with clients.
             await self._streamer.rest(min(chunk.count, 1), chunk.count * record_ms)
 
         try:
@@ -170,7 +170,7 @@ class Sweep:
     def _look_at(self, chunk: Chunk) -> list[Entry]:
         """Add the dead records of a chunk to the batches, and return its strays. Raises `StorageError`."""
         for key in filter(self._drops, chunk.damaged):
-            self._storage.records.remove_damaged(key)  # No exchange covers this partition any more.
+            self._storage.records.remove_damaged(key)  # No longer a replica here, so nothing would repair it.
         horizon_ms = self._collector.horizon_ms()
         dead: list[tuple[Copy, Record]] = []
         strays: list[Entry] = []
@@ -222,8 +222,7 @@ class Sweep:
         return self._drops(key)
 
     def _is_over(self, key: bytes, bucket: BucketView, record: Record, horizon_ms: int) -> bool:
-        """True if part of a record may be collected. Last-write-wins losers are dropped first, in a write of their
-        own."""
+        """True if part of a record may be removed. Siblings that lose last-write-wins are first dropped by a write."""
         if bucket.last_write_wins and (last := resolve_last_write_wins(record, True)) is not record:
             self._storage.records.merge(key, encode_record(last), True, bucket.synced, no_waiter, None)
             return False
@@ -232,7 +231,7 @@ class Sweep:
         return collectable(record, horizon_ms)
 
     def _drops(self, key: bytes) -> bool:
-        """True if this node may remove its record of `key`, by rule D of `node.membership.plans.advance`."""
+        """True if this node may remove its record of `key`: it is not a replica, and no ring change is running."""
         view = self._view
         if not view.serves or view.ring.transition is not None or key[0] << 8 | key[1] in self._bootstrap.held_back:
             return False
@@ -268,7 +267,7 @@ class Sweep:
     # --- what this node keeps no more ---
 
     def on_ring(self) -> None:
-        """Call this with each new ring. Unless a plan is running, it drops outdated siblings and hands over strays."""
+        """Call this with each new ring. Outside a ring change, it drops outdated siblings and hands over strays."""
         if self._view.ring.transition is not None:
             return
         before, self._one_kept = self._one_kept, self._keeping_one()
@@ -284,7 +283,7 @@ class Sweep:
         self._clearing = False
 
     async def _clear_out(self) -> None:
-        """Hand over strays until none is left, or another plan begins."""
+        """Hand over strays until none is left, or another ring change begins."""
         left = self.kept_no_more()
         if left:
             log.info("handing over records of %d partitions that this node no longer replicates", len(left))
@@ -315,7 +314,7 @@ class Sweep:
         return read
 
     def _expects_withheld(self) -> bool:
-        """True while hints may still be turned into withheld records (`node.repair.handoff`)."""
+        """True while hints may still become records that this removed node must keep (`node.transactions.withheld`)."""
         return self._storage.withheld.given_up and bool(self._storage.hints.by_replica)
 
     def _are_enough(self, count: int, replicas: tuple[int, ...]) -> bool:
@@ -343,8 +342,7 @@ class Sweep:
     async def _hand_over(self, entries: list[Entry]) -> None:
         """Send strays to their replicas, and remove them here.
 
-        It stops if the ring changes: this node may be a replica again, and may have counted these records as
-        bootstrapped.
+        It stops if the ring changes: this node may be a replica again, and its bootstrap may rely on these records.
         """
         version = self._view.version
         groups: dict[tuple[int, ...], list[Entry]] = {}

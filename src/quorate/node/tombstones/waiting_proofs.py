@@ -1,8 +1,7 @@
-"""Queues the batches of dead records that all members have confirmed once, until the second round.
+"""Queues *proofs*: batches of deleted or expired records whose removal all members have confirmed once (`collector`).
 
-Every dead key waits here for three minutes, so the size of this queue limits the rate of removal. Compression brings a
-key from about 200 bytes to 20. A single proof for a whole range would need no queue, but one rewritten key would void
-it.
+Each waits three minutes for the second round, so the size of this queue limits the rate of removal. Compression brings
+a key from about 200 bytes to 20. One proof for a whole range would need no queue, but one rewritten key would void it.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ _decode: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
 class Batch:
-    """Records that the sweep proposes together."""
+    """Records that the background scan (`sweep`) proposes for removal together."""
 
     __slots__ = ("entries", "horizon_ms", "overdue", "size_bytes", "whole")
 
     def __init__(self, whole: bool) -> None:
         self.whole = whole
-        """True if every record in the batch is entirely dead."""
+        """True if nothing in any record of the batch is live."""
         self.horizon_ms = 0
-        """The latest horizon with which the sweep has judged a record of the batch."""
+        """The latest cut-off time that was used to find a record of the batch dead."""
         self.entries: list[Entry] = []
         self.overdue = 0
         """The number of records that should have been removed by now."""

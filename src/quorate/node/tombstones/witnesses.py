@@ -31,7 +31,7 @@ class Witnesses:
         return self._complete and self._stored >= self.needed
 
     def may_suffice(self, node: NodeContext) -> bool:
-        """True if the write would have enough witnesses once every reachable replica has stored it."""
+        """True if enough replicas would have the write once every reachable one has stored it."""
         usable = 0
         for member in self._missing:
             usable += int(node.peers.usable(member))
@@ -41,8 +41,7 @@ class Witnesses:
 def witnesses_of(
     node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
-    """A `Witnesses` for a request that `needs_replica`, or None if its write quorum already includes enough
-    replicas."""
+    """A `Witnesses` for a removal or a put with a TTL. None if its write quorum already has enough replicas."""
     if request.strict or bucket.is_strict(placement):
         return None
     if is_removal(request):

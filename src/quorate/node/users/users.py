@@ -95,8 +95,7 @@ def matching_random(password: bytes, hashes: Sequence[PasswordHash]) -> Password
 
 
 def matching_slowly(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
-    """Return the scrypt hash among `hashes` that matches `password`, or None. It is slow even if there is no scrypt
-    hash."""
+    """Return the scrypt hash in `hashes` that matches `password`, or None. Equally slow if there is no scrypt hash."""
     nothing = PasswordHash("scrypt", bytes(SALT_BYTES), b"")
     return _matching(password, [known for known in hashes if known.kind == "scrypt"] or [nothing], hash_slowly)
 

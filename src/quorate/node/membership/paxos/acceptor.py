@@ -51,8 +51,7 @@ class Acceptor:
         return self._ledger.hold(Promise(message.base, message.ballot, state.accepted))
 
     def on_accept(self, sender: int, message: Accept) -> Held[Reply]:
-        """Vote for the message's value, or refuse. Raises `PeerError` for an invalid value, or a second one under the
-        same ballot."""
+        """Vote for the value, or refuse. Raises `PeerError` for an invalid value, or a second one in a ballot."""
         refused = self._refused(sender, message)
         if refused is not None:
             return refused
@@ -71,7 +70,7 @@ class Acceptor:
             raise PeerError(f"member {sender} asks for votes under {ballot}, which is not its own or out of bounds")
         known = state.ring.id
         if base.position < known.position:
-            # The newer ring may be one that this node has forced, so it must be durable before a peer learns of it.
+            # This node may have just forced the newer ring (`quorate force`), so sync it before a peer sees it.
             return self._ledger.hold(Refusal(base, ballot, Reason.OUTDATED, ring=state.ring))
         if base.position > known.position:
             return self._ledger.free(Refusal(base, ballot, Reason.BEHIND))

@@ -76,7 +76,7 @@ class RingChain:
 
     @property
     def doubted(self) -> bool:
-        """True if the store may be an older copy of itself. The node does not vote until that is settled."""
+        """True if the store may have been restored from a backup. The node does not vote until peers settle that."""
         return self._ledger.now.doubted
 
     def doubt(self, doubted: bool) -> Held[None]:
@@ -85,7 +85,7 @@ class RingChain:
         return self._ledger.hold(None)
 
     def forget(self) -> Held[None]:
-        """Record that the store is an older copy, so that the votes cast since then are unknown."""
+        """Record that the store was restored from a backup, so the votes cast since that backup are unknown."""
         self._ledger.change(forgotten(self._ledger.now))
         return self._ledger.hold(None)
 
@@ -113,7 +113,7 @@ class RingChain:
     def learn(self, ring: RingValue) -> Held[Verdict]:
         """Adopt the decided `ring` if it is newer. Raises `PeerError` if it is invalid, or belongs to another cluster.
 
-        The verdict KNOWN is held back too, because a known ring may not be durable yet.
+        The verdict KNOWN also waits for the disk, because a known ring may not be durable yet.
         """
         verdict = self._adopt(ring)
         rests_on_disk = verdict in (Verdict.ADOPTED, Verdict.KNOWN)

@@ -25,8 +25,7 @@ NO_MAJORITY: Final = Failure("unavailable", "this node cannot reach a majority o
 
 
 async def confirm_ring(ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing) -> Failure | None:
-    """Wait until this node's ring is at least as new as that of a majority of the voters. Returns a failure if too few
-    answer."""
+    """Wait until this node's ring is as new as that of a majority of the voters. Fails if too few answer."""
     if not view.serves:
         return Failure("unavailable", rings.why_not_serving)
     voters, first = rings.chain.ring.voters, view.version

@@ -207,8 +207,7 @@ class RingDecisions:
         self._finish(failure)
 
     def _disk_failed(self, request: _Request) -> None:
-        """Fail `request`, because the ledger cannot be written. This node takes part in no decision until it
-        restarts."""
+        """Fail `request` because the Paxos state cannot be saved. This node stops voting until it restarts."""
         if self._current is request:
             self._attempt += 1
             self._finish(self._disk_failure(request.sent))
@@ -283,8 +282,7 @@ class RingDecisions:
         self._rings.make_durable(self._chain.learn(ring), learned, lambda: self._disk_failed(request))
 
     def _retry(self, highest: Ballot | None = None, soon: bool = False) -> None:
-        """Schedule another attempt, after a backoff unless `soon`, with a ballot above `highest`. Gives up after the
-        last one."""
+        """Schedule another attempt with a ballot above `highest`, after a backoff unless `soon`, or give up."""
         request = self._current
         assert request is not None
         self._proposer = None
@@ -311,8 +309,7 @@ class RingDecisions:
         return Failure("unknown", text)
 
     def _stuck(self, abstaining: Sequence[int]) -> Failure:
-        """Return the failure, with advice, for a change that is blocked because the `abstaining` members lost their
-        votes."""
+        """Return the failure, with advice, for a change blocked by `abstaining` members that lost their votes."""
         away = [number for number in self._chain.ring.voters if number in self._peers.disconnected]
         forgetful = self._peers.names(list(abstaining))
         stores = "its store was" if len(forgetful) == 1 else "their stores were"

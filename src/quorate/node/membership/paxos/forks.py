@@ -49,8 +49,7 @@ class RingForks:
         self._waiting: list[RingValue] = []
 
     def keep_both(self, other: RingValue) -> None:
-        """Merge the changes of `other`, a decided ring that this node's ring does not descend from. Raises
-        `PeerError`."""
+        """Merge the changes of `other`, a decided ring that is no ancestor of this node's. Raises `PeerError`."""
         present = self._rings.chain.confirmed
         of_value(other)
         if other.voters != present.voters:
@@ -101,7 +100,7 @@ class RingForks:
         return True
 
     async def _keep_bucket_epochs(self, theirs: ClusterMetadata) -> bool:
-        """Merge the bucket epochs of `theirs`, because nodes may already have dropped or written data under them."""
+        """Merge the bucket deletions and loads of `theirs`, because nodes may already have acted on them."""
 
         def merged(present: ClusterMetadata) -> ClusterMetadata:
             table = present.bucket_epochs.merged(theirs.bucket_epochs, present.ring.version + 1)

@@ -25,11 +25,9 @@ class Memory(IntEnum):
 
     WHOLE = 0
     LOST = 1
-    """The node may have voted on any ring. It does not vote until a `RecoveryRound` has found the cluster's current
-    ring."""
+    """The node may have voted on any ring. It does not vote until a `RecoveryRound` finds the current one."""
     ABSTAINING = 2
-    """The node may have voted on the successor of its ring, but on nothing later. It votes again from the next ring
-    on."""
+    """The node may have voted on the successor of its ring, but on nothing later. It skips that one vote."""
     RECOVERED = 3
     """The node votes again. On adopting a forced ring that it may have known before the loss, it becomes LOST again."""
     FOUNDING = 4
@@ -40,9 +38,8 @@ class Memory(IntEnum):
 class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What the ring's Paxos keeps on disk.
 
-    An empty store starts with `Memory.LOST`, unless its member's identity is new too. A store that is an older copy of
-    itself is also LOST. One that only may be is `doubted` until its peers settle that
-    (`node.peers.known_incarnations`).
+    An empty store starts with `Memory.LOST`, unless its member is new too. So does one restored from a backup. A store
+    that may have been restored is `doubted` until its peers settle that (`node.peers.known_incarnations`).
     """
 
     ring: RingValue
@@ -50,20 +47,18 @@ class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     promised: Ballot = NO_BALLOT
     accepted: Accepted | None = None
     younger_from: int = 0
-    """Any ring forced on top of this version, or a later one, was made after the loss of votes (`voting_rights`). 0 if
-    unknown."""
+    """A ring forced on top of this version or later postdates the loss of votes (`voting_rights`). 0 if unknown."""
     doubted: bool = False
-    """True if this may be an older copy of the ledger. The node then does not vote."""
+    """True if this state may have been restored from a backup, and so lack votes. The node then does not vote."""
     wiped: bool = False
     """True if the store started empty in an existing cluster, and no member with data has answered yet. Wiped members
     must not mistake themselves for a new cluster."""
 
 
 def forgotten(state: LedgerState) -> LedgerState:
-    """Return `state` for a store that is an older copy of itself: it keeps its ring and its promise, but no vote.
+    """Return `state` for a store that was restored from a backup: it keeps its ring and its promise, but no vote.
 
-    If the old vote were kept and all members were restored, each would wait forever for the others' votes to be
-    settled.
+    If all members were restored and kept their old votes, each would wait forever for the others' votes to be settled.
     """
     return replace(state, memory=Memory.LOST, accepted=None, younger_from=0, doubted=False)
 
@@ -89,7 +84,7 @@ class Ledger:
             self._serial += 1
 
     def hold(self, reply: T) -> Held[T]:
-        """Hold back `reply` until the current state is durable."""
+        """Wrap a `reply` that may be sent only when the current state is durable."""
         return Held(self, reply, self._serial)
 
     def free(self, reply: T) -> Held[T]:

@@ -111,8 +111,7 @@ class Proposer:
         return messages + self._promised()
 
     def on_reply(self, sender: int, reply: Reply) -> list[Outgoing]:
-        """Handle a reply, and return the messages to send next. Late and repeated replies are ignored. Check `outcome`
-        afterwards."""
+        """Handle a reply, unless late or repeated, and return the messages to send. Check `outcome` afterwards."""
         if self.outcome is not None or sender not in self.base.voters or reply.ballot != self.ballot:
             return []
         if reply.base != self.base.id:
@@ -186,8 +185,7 @@ class Proposer:
 
 
 def chosen(promises: dict[int, Accepted | None], own: RingValue) -> RingValue:
-    """Return the value to propose: the one accepted under the highest ballot in `promises`, or `own` if none has a
-    vote."""
+    """Return the value to propose: the one accepted under the highest ballot in `promises`, or else `own`."""
     highest = NO_BALLOT
     value = own
     for accepted in promises.values():

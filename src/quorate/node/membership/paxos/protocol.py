@@ -35,8 +35,7 @@ from quorate.net.messages import PeerMessage
 RING_BYTES_MAX: Final = 4 * MIB
 """The largest encoded ring. A plan with 1,024 members and 16,384 partitions takes well under 1 MiB."""
 ROUND_MAX: Final = 2**40
-"""The highest valid round. No proposer counts this far, so one that hears of such a promise ignores it, and tries to
-reach a majority without that voter."""
+"""The highest valid round. No correct proposer gets this far, so proposers ignore a promise this high."""
 
 assert 3 * RING_BYTES_MAX < FRAME_BYTES_MAX
 
@@ -96,8 +95,7 @@ class Accepted(_Value, frozen=True):
 
 
 class Prepare(PeerMessage, frozen=True, tag=30):
-    """Phase 1: asks a voter to promise to ignore ballots below `ballot`, and to report the vote that it has cast so
-    far.
+    """Phase 1: asks a voter to promise to ignore ballots below `ballot`, and to report its vote so far.
 
     `catch_up` carries the base ring itself, for a voter that has answered that it lacks it.
     """
@@ -176,8 +174,7 @@ class RecoveryAnswer(PeerMessage, frozen=True, tag=37):
     ring: RingValue | None = None
     """The sender's ring, if it is newer than `base`."""
     quiet: bool = False
-    """True if the sender's ring is `base`, it knows of no vote of its own, and it is not counting votes as a
-    proposer."""
+    """True if the sender's ring is `base`, and it neither holds a vote nor is counting votes as a proposer."""
     lost: bool = False
     """True if the sender remembers no earlier votes itself: its memory is LOST or FOUNDING."""
     promised: Ballot = NO_BALLOT

@@ -41,8 +41,7 @@ NONCE_BYTES: Final = 8
 
 
 class RecoveryRound:
-    """Collects the answers to one recovery question about the ring `base`, until they yield a `memory` or a `newer`
-    ring."""
+    """Collects the answers to one question about the ring `base`, until they yield a `memory` or a `newer` ring."""
 
     __slots__ = ("_blank", "_lost", "_others", "_question", "_quiet", "base", "newer", "number", "promised")
 
@@ -88,7 +87,7 @@ class RecoveryRound:
 
     @property
     def memory(self) -> Memory | None:
-        """The state of memory that the answers justify (see the module), or None if they do not suffice yet."""
+        """The outcome that the answers justify (see the module docstring), or None if they do not suffice yet."""
         if self.done:
             return Memory.RECOVERED if self.all_stand else Memory.ABSTAINING
         nothing_to_remember = self.all_stand and len(self._lost) == len(self._others)
@@ -96,12 +95,12 @@ class RecoveryRound:
 
     @property
     def brings_something(self) -> bool:
-        """True if the round has a result to store: a `memory`, or at least that all other voters were quiet."""
+        """True if the round has a result to store: an outcome, or that no other voter has a vote under way."""
         return self.memory is not None or self.all_stand
 
     @property
     def reminds(self) -> bool:
-        """True if a voter that is not wiped has answered."""
+        """True if a voter has answered whose store did not start empty, or has since heard from one with data."""
         return bool(self._blank or self._quiet or self._lost)
 
     @property

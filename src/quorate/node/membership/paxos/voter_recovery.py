@@ -1,14 +1,14 @@
-"""Runs the rounds of `recovery` for a node that has lost its disk, and answers those of other nodes.
+"""Lets a node that has lost its disk vote again: runs the rounds of `recovery`, and answers those of other nodes.
 
-Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring would break
-`plans.advance`, so it serves only after it has found the current one.
+Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring could miss
+writes (`plans.advance`), so it serves only after it has found the current one.
 
 If some voters stay unreachable for `PATIENCE_MS`, a majority at the same ring is enough to serve, though not to vote.
 Otherwise one lost disk and one node down would block writes. The risk: a ring that this member decided together with an
 unreachable one stays unknown until that one returns, and reads under it may miss writes acknowledged in the meantime.
 
-A wiped store that reaches only other wiped stores does not serve, because the data may be on members that it does not
-know.
+A *wiped* store is one that started empty in an existing cluster. It does not serve while it reaches only other wiped
+stores, because the data may be on members that it does not know.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class VoterRecovery:
             return
         self._ports.scheduler.call_later(ASK_INTERVAL_MS, self._ask)
         if chain.memory is Memory.ABSTAINING:
-            self._round = None  # All voters must be quiet in the same round, not one after the other.
+            self._round = None  # All other voters must report in the same round that no vote is under way.
         self._judge(self._ask_once())
 
     def _ask_once(self) -> RecoveryRound:

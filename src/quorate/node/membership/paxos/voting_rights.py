@@ -37,8 +37,7 @@ from quorate.node.membership.plans.stages import FORCED_VERSIONS
 
 
 def adopted(state: LedgerState, ring: RingValue) -> LedgerState:
-    """Return the ledger after adopting the newer `ring`: without votes, and with the memory that the rules above
-    allow."""
+    """Return the Paxos state after adopting the newer `ring`: no votes, and the right to vote as derived above."""
     memory, known = Memory(state.memory), state.ring
     assert ring.position > known.position
     if memory is Memory.WHOLE:
@@ -51,14 +50,13 @@ def adopted(state: LedgerState, ring: RingValue) -> LedgerState:
 
 
 def forced(state: LedgerState, ring: RingValue) -> LedgerState:
-    """Return the ledger after this member forces `ring` itself. The ring is new, so the member cannot have voted on
-    it."""
+    """Return the Paxos state after this member forces `ring`. The ring is new, so it cannot have voted on it."""
     memory = Memory(state.memory)
     return LedgerState(ring, memory) if memory is Memory.WHOLE else recovered_by_force(ring)
 
 
 def recovered_by_force(ring: RingValue) -> LedgerState:
-    """Return the ledger of a member at a forced ring that is known to be younger than its loss of votes."""
+    """Return the Paxos state of a member whose forced `ring` is known to postdate its loss of votes."""
     return LedgerState(ring, Memory.RECOVERED, younger_from=ring.version)
 
 

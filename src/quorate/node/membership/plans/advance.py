@@ -72,8 +72,7 @@ class Waiting(msgspec.Struct, frozen=True):
 
     what: Literal["connection", "bootstrap", "confirmation", "remedy"]
     members: tuple[int, ...]
-    """The members that are waited for. For a confirmation, `missing` of them can be enough; otherwise all are
-    needed."""
+    """The members that are waited for. All are needed, except that `missing` confirmations can be enough."""
     missing: int
     """The number of members that the worst-off partition still needs."""
     partitions: int
@@ -169,8 +168,7 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
 
 
 def _concerned(placements: JointPlacements, quorums: Sequence[Quorum]) -> Iterable[tuple[Change, int, list[Quorum]]]:
-    """Yield (replicas before and after, number of such partitions, quorums) for each placement that the plan
-    affects."""
+    """Yield (replicas before and after, number of such partitions, quorums) for each affected placement."""
     for scheme in dict.fromkeys(quorum.scheme for quorum in quorums):
         alike = [quorum for quorum in quorums if quorum.scheme == scheme]
         changed = [quorum for quorum in alike if quorum.former is not None]
@@ -183,7 +181,7 @@ def _awaited(
 ) -> list[int]:
     """Return the replicas after the plan whose bootstrap must still be awaited.
 
-    A region that becomes the first needs only a majority, because every pop and move reads a majority.
+    A region that becomes a bucket's first needs only a majority: commands like pop read a majority there.
     """
     if not placements.moves_only_leases(alike[0].scheme, pair):
         return _unfilled(pair, whole, spared, alike)
@@ -193,7 +191,7 @@ def _awaited(
 
 
 def _unfilled(pair: Change, whole: Collection[int], spared: Collection[int], quorums: Sequence[Quorum]) -> list[int]:
-    """Return the replicas after the plan that must bootstrap and have not. `spared` ones are needed only to reach k."""
+    """Return the new side's replicas that must still bootstrap. `spared` ones count only if too few have finished."""
     before, after = pair
     newcomers = [number for number in after if number not in before and number not in whole]
     changed = [quorum for quorum in quorums if quorum.former is not None]

@@ -1,9 +1,9 @@
-"""Tracks the bootstrap of this node's new replicas during a plan (rule S in `advance`).
+"""Tracks the bootstrap of this node's new replicas during a *plan*, a staged change of the ring (`advance`, rule S).
 
 In the stage READ_OLD, each partition that this node gains, or whose n, r or w changes, is compared with its old
-replicas. This uses ordinary anti-entropy, so it is exact, and resumes cheaply after a crash. A comparison counts only
-if both sides used the plan's ring when it began. When every partition has had enough sources, the node records that
-durably and reports it.
+replicas, the *sources*. This uses ordinary anti-entropy, so it is exact, and resumes cheaply after a crash. A
+comparison counts only if both nodes used the plan's ring when it began. When every partition has had enough sources,
+the node records that durably and reports it.
 
 Data from another region crosses the long link only once. The first new replica fetches it, and the others in its region
 fetch it from that one, unless it delivers nothing for `FIRST_AWAITED_MS`. Afterwards they are compared with the old
@@ -38,15 +38,14 @@ ROWS_MAX: Final = 64
 """The most rows in a report. Each row is a group of partitions that wait for the same members."""
 
 Part = tuple[Scheme, int]
-"""A scheme and a partition."""
+"""One partition of the buckets that share a replica placement (`dynamo.ring.schemes`)."""
 
 
 class PlanBootstrap:
     """The partitions that this node must still fetch or compare for the current plan."""
 
     def __init__(self, node: NodeContext, on_bootstrapped: Callable[[RingRank], None]) -> None:
-        """`on_filled(rank)` is called once the bootstrap is complete and durable. `rank` identifies the ring that began
-        the plan."""
+        """`on_filled` is called with the ring that began the plan, once the bootstrap is complete and durable."""
         self._ports = node.ports
         self._read_only_mode = node.read_only_mode
         self._view = node.view
@@ -56,11 +55,10 @@ class PlanBootstrap:
         self._bootstrap = node.bootstrap
         self._on_bootstrapped = on_bootstrapped
         self._rank: RingRank = NOT_BOOTSTRAPPED
-        """The rank of the ring that began the current plan."""
+        """The ring that began the current plan, as (number of forced changes, version)."""
         self.total = 0
         self.waiting: dict[Part, dict[int, bool]] = {}
-        """For each unfinished partition, the members that it has been compared with, and whether each had a complete
-        copy."""
+        """For each unfinished partition: member compared with → whether that member had a complete copy."""
         self._compared: dict[Part, bool] = {}
         """The partitions that were compared in this iteration of the event loop."""
         self._concerned = False
@@ -72,7 +70,7 @@ class PlanBootstrap:
         """When this node last received a complete partition."""
         self._waits_for_first = True
         self._converted: RingRank = NOT_BOOTSTRAPPED
-        """The rank of the latest plan for which this node has finished its part of a conversion."""
+        """The ring that began the latest change of `conflicts` for which this node has converted its records."""
         self._noted = False
         """True once the completion is recorded, or is being recorded."""
         self._began_records = self._began_bytes = 0
@@ -94,8 +92,7 @@ class PlanBootstrap:
         }
 
     def _is_due(self, peer: int, placed: JointPlacement, compared: Mapping[int, bool]) -> bool:
-        """True if a partition should be compared with `peer` now. Sources in other regions wait for the first local
-        replica."""
+        """True if the partition should be compared with `peer` now. The region's first new replica goes first."""
         before, after = placed.bootstrap
         first = self._peers.first_usable(after)
         nearby = any(self._view.is_near(member) for sources in (before, *placed.given_up) for member in sources)
@@ -161,8 +158,7 @@ class PlanBootstrap:
             self._compared[n, partition] = True
 
     def on_converted(self, rank: RingRank) -> None:
-        """Record that this node has finished its part of the change of `conflicts` that began with the ring of
-        `rank`."""
+        """Record that this node has converted its records for the change of `conflicts` that ring `rank` began."""
         self._converted = rank
         self._finish()
 
@@ -206,8 +202,7 @@ class PlanBootstrap:
         return found
 
     def _look_at(self, parts: Collection[Part]) -> bool:
-        """Mark those of `parts` as finished that have had enough sources. Returns True if any other has a reachable
-        source."""
+        """Finish those `parts` that have had enough sources. True if any of the rest has a reachable source."""
         in_reach = False
         for part, awaited in self._awaited(parts).items():
             if awaited:
@@ -247,8 +242,7 @@ class PlanBootstrap:
     # --- for people ---
 
     def report(self) -> dict[str, Any]:
-        """Return this node's progress for `quorate transfers`, with the members that each group of partitions waits
-        for."""
+        """Return this node's progress for `quorate transfers`, and the members that its partitions wait for."""
         elapsed_s = max(0.001, (self._ports.clock.monotonic_ms() - self._began_ms) / 1000)
         received = self._ports.counters.get("records_received_in_repair", 0) - self._began_records
         size_bytes = self._ports.counters.get("exchange_bytes", 0) - self._began_bytes

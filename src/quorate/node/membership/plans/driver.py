@@ -1,9 +1,9 @@
-"""Moves a plan through its stages. Every voter runs a driver, so a plan does not depend on any single node.
+"""Moves a *plan*, a staged change of the ring, through its stages. Every voter runs a driver, so any node may fail.
 
 Twice a second, a voter checks whether gossip suggests that the next stage may begin (`advance`). It then waits in
-proportion to its rank among the voters, so that usually only one proposes; Paxos settles any race. Before it proposes,
-it asks the members directly, because gossip may date from before a node lost its disk. Members also report their
-progress to the first voter, so a plan with little data to move takes only a few round trips.
+proportion to its position among the voters, so that usually only one proposes; Paxos settles any race. Before it
+proposes, it asks the members directly, because gossip may date from before a node lost its disk. Members also report
+their progress to the first voter, so a plan with little data to move takes only a few round trips.
 
 The driver aborts a plan in two cases:
 
@@ -11,7 +11,7 @@ The driver aborts a plan in two cases:
   depend on the new node.
 - A member stays unreachable during a change of `conflicts`, which needs all members and reduces availability.
 
-A member that withholds registers after a loss of disks vetoes any stage that would let others serve them
+After a loss of disks, a member vetoes any stage that could expose half a transaction
 (`node.transactions.emptied_check`).
 """
 
@@ -85,7 +85,7 @@ class PlanDriver:
         self._blocked_since_ms = 0.0
         """Since when `_blocked` has been unchanged. Infinite once it has been logged."""
         self._all_usable_ms = 0.0
-        """The time of the last check at which no conversion was missing a member."""
+        """The time of the last check at which no change of `conflicts` was waiting for an unreachable member."""
         self._soon = False
         self._reported: dict[int, StandingReply] = {}
         """The members' latest reports on the current plan."""
@@ -154,8 +154,7 @@ class PlanDriver:
         return StandingReply(number, confirmed, bootstrapped)
 
     def _judge(self, answers: dict[int, Any]) -> Waiting | None:
-        """Return what the next stage is waiting for. Members' direct `answers` take precedence over gossip and
-        reports."""
+        """Return what the next stage is waiting for. Direct `answers` override gossip and earlier reports."""
         forced = self._rings.chain.confirmed.forced
         confirmed: dict[int, int] = {}
         bootstrapped: dict[int, int] = {}
@@ -260,7 +259,7 @@ class PlanDriver:
         self._decisions.decide(lambda present: taken_back(_unmoved(present, plan, stage)), done)
 
     def _leavers_away(self) -> list[int]:
-        """Return the unreachable members that the current plan removes, except those declared stopped."""
+        """Return the unreachable members that the current plan removes, except those declared permanently lost."""
         transition = self._view.ring.transition
         leaving = [] if transition is None else [one for one in transition.leaving if one not in transition.stopped]
         return [number for number in leaving if not self._peers.usable(number)]

@@ -1,4 +1,4 @@
-"""Works out which buckets lose data when members are given up, by `force` or with `--stopped`."""
+"""Works out which buckets lose data when an operator declares members permanently lost (`force` or `--stopped`)."""
 
 from __future__ import annotations
 
@@ -29,17 +29,16 @@ class Loss(msgspec.Struct, frozen=True):
 
     bucket: str | None
     loses: Extent
-    """`all` is every key, `partitions` is the keys of some partitions, and `last_writes` is possibly the latest
-    writes."""
+    """`all` is every key, `partitions` is the keys of some partitions, `last_writes` is possibly recent writes."""
 
 
 def losses(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> list[Loss]:
-    """Return what each bucket loses if the `stopped` members of `side` never return."""
+    """Return what each bucket loses if the `stopped` members never return. `side` is the ring that has them."""
     return [Loss(shown_bucket(name), extent) for name, extent in extents(metadata, side, stopped).items()]
 
 
 def extents(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> dict[bytes, Extent]:
-    """Return the extent of the loss, by bucket name or `DEFAULTS`, if the `stopped` members of `side` never return."""
+    """Return the extent of the loss, by bucket name or `DEFAULTS`, if the `stopped` members never return."""
     if not stopped:
         return {}
     ring = replace(metadata.ring, members=side.members, owners=side.owners, further=side.further, transition=None)

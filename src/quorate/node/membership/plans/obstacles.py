@@ -1,4 +1,4 @@
-"""Explains to the operator which unreachable members block a plan, and what to do about each.
+"""Explains to the operator which unreachable members block a ring change (a *plan*), and what to do about each.
 
 A plan tolerates unreachable members as far as the rules of `advance` allow. The others are named in the reply to the
 command, and wherever the plan is shown.

@@ -56,7 +56,7 @@ class Share(msgspec.Struct, frozen=True):
     owned_before: int
     owned_after: int
     copies: dict[Scheme, tuple[int, int]]
-    """For each scheme in use, the number of partitions that the member stores before and after."""
+    """For each replica placement in use (`Scheme`), how many partitions the member stores before and after."""
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -72,7 +72,7 @@ class Plan(msgspec.Struct, frozen=True):
     fewest_moves: int
     """The lower bound on the number of tokens that must move."""
     copied: dict[Scheme, int]
-    """For each scheme in use, the number of partition copies that must be made."""
+    """For each replica placement in use (`Scheme`), the number of partition copies that must be made."""
     shares: list[Share]
     warnings: list[str]
     """What the operator should know before committing the plan."""
@@ -175,7 +175,7 @@ def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quor
 def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum]) -> tuple[StagedRing, list[str]]:
     """Return the ring to force after the members `lost` are permanently gone, and warnings about lost data.
 
-    A plan that is under way ends on the side that is read. A new plan then moves the data to the survivors, even if
+    A running plan ends with the replicas that reads use now. A new plan then moves the data to the survivors, even if
     they are fewer than n. Raises `CallerError` if `lost` are not members, or are all of them.
     """
     if not lost:
@@ -187,7 +187,7 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
     if ring.transition is not None:
         given_up += ring.transition.stopped
         read = ring.transition.before if ring.transition.reads_before else ring.transition.after
-        # `steady` keeps the current version, because a forced ring's version must reveal the ring that it was based on.
+        # Keep the version: recovering voters compute from a forced ring's version which ring it was based on.
         owing = [*ring.transition.leaving, *ring.transition.joining]
         steady = msgspec.structs.replace(steady_ring(ring, read, owing), version=ring.version)
     survivors = [member for member in steady.members if member.number not in given_up]
@@ -300,8 +300,7 @@ def _check_newcomers(ring: StagedRing, newcomers: Sequence[Member]) -> None:
 
 
 def _check_newcomer(ring: StagedRing, newcomer: Member) -> None:
-    """Raise `CallerError` if `newcomer` is or was a member, reuses a number or a name, or lacks a region that it
-    needs."""
+    """Raise `CallerError` if `newcomer` is or was a member, reuses a number or name, or lacks a required region."""
     if any(gone.id == newcomer.id for gone in ring.departed):
         raise CallerError(
             f"'{newcomer.name}' ({newcomer.id}) was removed from this cluster and cannot come back:"
@@ -366,7 +365,7 @@ def _shares(placements: JointPlacements, joint: StagedRing, schemes: Sequence[Sc
 def _warnings(
     placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme], stopped: Sequence[int]
 ) -> list[str]:
-    """Return a warning for each scheme in which all replicas of some partition are among the `stopped` members."""
+    """Return a warning for each replica placement in which some partition has only `stopped` replicas."""
     found = []
     for scheme in schemes:
         if is_copied(scheme):

@@ -111,8 +111,7 @@ class Reconfiguration:
         made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
 
         def begun(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
-            # Reuse the plan across attempts: on a busy machine, computing it can take long enough for peers to
-            # disconnect.
+            # Reuse the plan across attempts: on a busy machine, computing it can outlast the peers' timeout.
             if not made or made[0][0] != present:
                 made[:] = [(present, begin(survey, present))]
             return made[0][1]
@@ -141,7 +140,7 @@ class Reconfiguration:
         self._unless_running(numbers, advice, reply, go_on)
 
     def abort(self, reply: Reply) -> None:
-        """Abort the current plan, if it still reads the old side."""
+        """Abort the current plan, unless reads have already moved to the new replicas."""
         self._change(taken_back, reply)
 
     def force(self, lost: list[str], reply: Reply, even_if_running: bool = False, remedy: Remedy = NO_REMEDY) -> None:
@@ -201,8 +200,7 @@ class Reconfiguration:
         return numbers
 
     def _unless_running(self, numbers: list[int], advice: str, reply: Reply, go_on: Callable[[], None]) -> None:
-        """Call `go_on` if none of these members answers any reachable node. Otherwise reply with an error and
-        `advice`."""
+        """Call `go_on` if no reachable node gets an answer from these members. Otherwise fail with `advice`."""
         names = self._peers.names
 
         def on_found(present: Present, _tried: int) -> None:
@@ -273,7 +271,7 @@ class Reconfiguration:
         found, buckets = plan_with_copies(present, lambda used: self._planned(present.ring, change, used))
         if change.kind == "rename":
             check_unnamed(change.region or "", buckets)
-            if present.ring.further:  # A bucket that names a lost region would move without a plan.
+            if present.ring.further:  # A bucket tied to a lost region of that name would move without a data copy.
                 check_unnamed(change.by, buckets)
         else:
             check_kept(present, found.after, buckets, change.stopped)
@@ -388,8 +386,7 @@ class Reconfiguration:
 
 
 def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
-    """Return `begun` with the `remedy` applied. Raises `CallerError` if transactions could still remain
-    half-applied."""
+    """Apply the operator's `remedy` to `begun`. Raises `CallerError` if transactions could stay half-applied."""
     if blocked := refusal(begun, survey, remedy):
         raise CallerError(f"nothing was changed: {blocked[0]}")
     return remedied(begun, remedy)

@@ -1,5 +1,4 @@
-"""Checks and describes what a plan means for regions: which ones join or leave, and whether a bucket would lose all of
-its."""
+"""Checks and describes what a ring change means for regions: which join or leave, and which buckets lose them all."""
 
 from __future__ import annotations
 
@@ -38,13 +37,13 @@ def members_in(members: Sequence[Member], region: str) -> list[Member]:
 
 
 def is_renaming(ring: Ring, after: Side) -> bool:
-    """True if a member's region has a different name on the side `after`."""
+    """True if any member's region has another name in `after`, the ring that the change leads to."""
     before = {member.number: member.region for member in ring.members}
     return any(before.get(member.number, member.region) != member.region for member in after.members)
 
 
 def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -> Side:
-    """Return `after` with a first region that is large enough to decide `conflicts=none` buckets.
+    """Return `after` with a first region, the one that decides `conflicts=none` buckets, that is large enough.
 
     The first region stays first unless it leaves, or shrinks below their n. It is then replaced by the next region with
     enough nodes, or else by the largest.

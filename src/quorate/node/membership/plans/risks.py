@@ -40,8 +40,7 @@ def refused_for_good(metadata: ClusterMetadata) -> list[Risk]:
     ring, quorums = metadata.ring, metadata.quorums()
     left = nodes_of_largest(ring.members if ring.transition is None else ring.transition.after.members)
     found = []
-    # Order the remedies so that each one is accepted: buckets with their own r or w, the defaults, buckets with their
-    # own n.
+    # Each remedy must be valid in its turn: first buckets without their own n, then the defaults, then the rest.
     order = sorted(
         quorums, key=lambda name: 1 if name == DEFAULTS else 2 * (metadata.buckets.settings(name).n is not None)
     )

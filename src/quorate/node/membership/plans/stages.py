@@ -1,9 +1,9 @@
-"""Derives each ring version of a plan from the previous one. `dynamo.ring.transition` describes the stages.
+"""Derives each ring version of a *plan*: a change from one set of members and owners (a *side*) to another.
 
-`advance` says when a stage may end. A plan can be aborted until READ_NEW. After that it can only go forward, because
-data that was read from the new side must stay readable.
+`dynamo.ring.transition` describes the stages, and `advance` says when one may end. A plan can be aborted until
+READ_NEW. After that it can only go forward, because data that was read from the new side must stay readable.
 
-There are two joint stages because nodes can be one version apart: with a single one, a read of the new side could miss
+Two stages write to both sides, because nodes can be one version apart: with only one, a read of the new side could miss
 a write to the old side. Changes that affect no preference list, such as a new address, need no stages.
 """
 
@@ -53,8 +53,7 @@ def connecting(ring: StagedRing) -> StagedRing:
 
 
 def next_stage(ring: StagedRing, away: Collection[int] = (), wall_ms: int = LONG_AGO_MS) -> StagedRing:
-    """Return the ring of the next stage. `away` are the members that are unreachable at `wall_ms`, the time of the
-    decision."""
+    """Return the ring of the next stage. `away` are the members unreachable at the time of decision, `wall_ms`."""
     transition = ring.transition
     assert transition is not None, "a steady ring has no next stage"
     version = ring.version + 1
@@ -151,8 +150,7 @@ def move_member(ring: StagedRing, member: Member) -> StagedRing:
 
 
 def _moved(members: Sequence[Member], moved: Member) -> list[Member]:
-    """Return `members` with the new name and addresses of `moved`. Its weight stays, because it may differ between
-    sides."""
+    """Return `members` with the name and addresses of `moved`. Weights stay, since a plan may be changing them."""
     return [msgspec.structs.replace(moved, weight=one.weight) if one.number == moved.number else one for one in members]
 
 

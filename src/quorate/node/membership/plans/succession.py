@@ -1,11 +1,11 @@
 """Derives the next cluster metadata when members or bucket properties change.
 
-A bucket's n, r and w pass through the same stages as the ring, because `advance` proves both safe together:
+A change that may move data needs a *plan*, which passes through several stages (`stages`):
 
     n, r and w stay the same          one new version, even during a plan
-    they change for some bucket       a plan with the same members on both sides
+    they change for some bucket       a plan that keeps the same members
     new hosts raise the default n     one plan for both changes, so that data moves once
-    `conflicts` changes, with data    a plan (`node.buckets.conversion_rules`)
+    `conflicts` changes, with data    a plan, called a *conversion* (`node.buckets.conversion_rules`)
 
 Empty buckets pass through the stages too, because a write to them may be in flight. That takes only a few round trips.
 """
@@ -40,14 +40,12 @@ Wished = Callable[[Sequence[Quorum]], Plan]
 
 
 def hosts_of(members: Sequence[Member]) -> int:
-    """Count the hosts that determine the default n. A machine's workers count as one. With several regions, the largest
-    counts."""
+    """Count the hosts in the largest region, which determine the default n. A machine's workers count as one."""
     return max(len(by_host(found, lambda one: (one.name, one.host))) for found in members_by_region(members).values())
 
 
 def plan_with_copies(present: ClusterMetadata, wished: Wished) -> tuple[Plan, BucketTable]:
-    """Return the plan and the bucket table after it, in which the default n rises if hosts are added. Raises
-    `CallerError`."""
+    """Return the plan and the bucket table after it. New hosts may raise the default n. Raises `CallerError`."""
     plan, table = wished(quorums(present)), present.buckets
     copies = copies_for(hosts_of(plan.after.members))
     if copies <= table.copies:
@@ -72,12 +70,12 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
     wanted = replace(present, buckets=buckets, former=present.buckets)
     changes = _has_sides(wanted)
     if is_renaming(present.ring, plan.after):
-        # With two sides, the old and the new name would look like two regions, and clients would move between them.
+        # Rename in one step. During a plan, the old and the new name would look like two regions.
         return replace(present, ring=steady_ring(present.ring, plan.after))
     plan = replace(plan, after=with_deciding_region(wanted, side_of(present.ring), plan.after))
     # Where several regions decide together, adding or removing one changes the size of a majority.
     begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
-    check_regions(begun.ring.members)  # The regions of both sides must fit in a scheme.
+    check_regions(begun.ring.members)  # The old and new regions together must not exceed the limit.
     ring = connecting(start(present.ring, plan, staged=_has_sides(begun) or _changes_first(begun)))
     return _bootstrap_next_first(
         replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
@@ -85,14 +83,13 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
 
 
 def _changes_first(begun: ClusterMetadata) -> bool:
-    """True if the plan makes another region the first one of some bucket, which moves that bucket's leases."""
+    """True if the plan changes which region grants some bucket's leases (`node.leases.first_region`)."""
     placements = JointPlacements(begun.ring)
     return any(placements.changes_first(one.scheme) for one in quorums(begun))
 
 
 def _bootstrap_next_first(begun: ClusterMetadata) -> ClusterMetadata:
-    """Set `Transition.fills_next_first` if the plan needs it. It is stored, because plans begun by older releases lack
-    it."""
+    """Set `Transition.fills_next_first` if needed. It is stored, since plans begun by older releases lack it."""
     transition = begun.ring.transition
     if transition is None or not _changes_first(begun):
         return begun
@@ -124,9 +121,9 @@ def switch_begun(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
 
 
 def switch_ended(present: ClusterMetadata, bucket: bytes, since: int, buckets: BucketTable | None) -> ClusterMetadata:
-    """Return the next metadata, which ends the switch of `bucket` that began at version `since`.
+    """Return the next metadata, which removes the mark that `switch_begun` set on `bucket` at version `since`.
 
-    `buckets` is the new table, or None to cancel the switch. Raises `CallerError` if it has ended already.
+    `buckets` is the new table, or None to cancel the change. Raises `CallerError` if the mark is gone already.
     """
     if present.switching.get(bucket) != since:
         raise CallerError("conflicts was changed at the same time; repeat the command")
@@ -179,15 +176,14 @@ def advanced(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int 
 
 
 def taken_back(present: ClusterMetadata) -> ClusterMetadata:
-    """Return the metadata that aborts the current plan. Raises `CallerError` if there is none, or it has gone too
-    far."""
+    """Return the metadata that aborts the current plan. Raises `CallerError` if there is none, or it is too late."""
     return replace(present, ring=abort(present.ring), buckets=present.read_table(), former=None)
 
 
 def forced(present: ClusterMetadata, lost: Sequence[int]) -> tuple[ClusterMetadata, list[str]]:
     """Return the metadata after `quorate force`, and warnings about lost data. Raises `CallerError`.
 
-    A plan that is under way ends on the side that is read, including its changes to buckets.
+    A running plan ends with the replicas and bucket properties that reads use now.
     """
     table = present.read_table()
     ring, warnings = plan_force(present.ring, lost, quorums(replace(present, buckets=table, former=None)))
@@ -198,8 +194,7 @@ def forced(present: ClusterMetadata, lost: Sequence[int]) -> tuple[ClusterMetada
 
 
 def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
-    """Raise `CallerError` if a bucket's n, r or w changes other than through a complete plan, which `advance` relies
-    on."""
+    """Raise `CallerError` if a bucket's n, r or w changes outside a complete plan. Reads could then miss writes."""
     was, now = before.ring.transition, after.ring.transition
     if freed := set(before.bucket_epochs.closed or ()) - after.bucket_epochs.buckets.keys():
         # No member holds data of these buckets, so their quorums may change freely.
