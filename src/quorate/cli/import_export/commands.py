@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 import click
+from xxhash import xxh32_hexdigest
 
 from quorate._platform import names_descriptor, names_stdout
 from quorate.base.errors import CallerError, Unavailable
@@ -128,8 +129,9 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
         raise click.UsageError("give BUCKET and FILE, or a URL such as redis://127.0.0.1:6379")
     name = bucket_bytes(bucket)
     if isinstance(file, ObjectStore):
+        url_hash = xxh32_hexdigest(str(file).encode())  # Objects in different folders may have the same name.
         file = click.get_current_context().with_resource(s3_files.downloaded(file))
-        settings = settings.beside(Path(file.name))  # The temporary folder does not outlast an interruption.
+        settings = settings.beside(Path(f"{file.name}.{url_hash}"))  # The temporary folder will be gone on a resume.
     with open_saved(file, layout) as source:
         if name.startswith(BUCKET_PREFIX):
             rows = TableTarget(name, settings.node, settings.password).rows_to_add(file, source, key_field, layout)
