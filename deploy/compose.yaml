@@ -49,7 +49,7 @@ services:
     hostname: n3
     ports: ["127.0.0.1:7403:7401", "127.0.0.1:7503:7501"]
     volumes: ["n3:/var/lib/quorate"]
-  # Backs up to BACKUP_TO when it starts, and then daily. After a failure, it tries again in ten minutes.
+  # Backs up to BACKUP_TO when it starts, and then daily. After a failed backup, it tries again in ten minutes.
   backup:
     <<: *node
     profiles: [backup]
@@ -60,7 +60,7 @@ services:
         : "$${BACKUP_TO:?set it to s3://BUCKET/PREFIX in deploy/.env}"
         while :; do
           quorate backup "$$BACKUP_TO" --keep "$$BACKUP_KEEP"
-          case $$? in 0 | 5) sleep 86400 ;; *) sleep 600 ;; esac
+          case $$? in 0 | 5 | 8) sleep 86400 ;; *) sleep 600 ;; esac
         done
     environment:
       QUORATE_NODE: n1:7401,n2:7401,n3:7401

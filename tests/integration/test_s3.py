@@ -151,9 +151,22 @@ def test_exports_and_imports(
     cluster.output("import", "items", f"s3://{BUCKET}/AWSDynamoDB/01", "--key", "id")
     assert json.loads(cluster.output("get", "items", "ann")) == {"id": "ann"}
 
+    for folder in "xy":
+        s3.client.put_object(Bucket=BUCKET, Key=f"{folder}/data.jsonl", Body=b'{"id": "a"}\n{"no": "key"}\n')
+        cluster.cli("import", folder, f"s3://{BUCKET}/{folder}/data.jsonl", "--key", "id")
+    assert len(list(tmp_path.glob("data.jsonl.*.rejects.jsonl"))) == 2
+
     cluster.output("import", "copy", f"{url}.missing", code=4)
     assert b"NoSuchBucket" in cluster.cli("export", "big", "s3://no-such-bucket/x").stderr
     monkeypatch.setitem(ENVIRONMENT, "AWS_SECRET_ACCESS_KEY", "wrong-secret-key")
     refused = run_cli("backup", "list", f"s3://{BUCKET}")
     assert refused.returncode == 1 and b"AWS_SECRET_ACCESS_KEY" in refused.stderr
     assert not re.search(f"{KEY_ID}|wrong-secret-key", refused.stderr.decode())
+
+
+def test_a_failed_keep_has_its_own_exit_code(s3: S3Server, make_cluster: MakeCluster) -> None:
+    url, cluster = f"s3://{BUCKET}/keep", make_cluster(1, patient=True)
+    s3.client.put_object(Bucket=BUCKET, Key="keep/parts/20200101T000000Z/n1.json", Body=b"{")
+    document = json.loads(cluster.output("backup", url, "--keep", "2", "--json", code=8))
+    assert document["covered"] and "damaged" in document["keep_errors"]["n1"]
+    assert len(cluster.document("backup", url, "--keep", "1")["removed"]) == 2

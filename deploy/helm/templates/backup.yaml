@@ -16,10 +16,10 @@ spec:
       backoffLimit: 2
       # A job that hangs must not block the next day's.
       activeDeadlineSeconds: 72000
-      # Exit code 5 is a good backup without a node that is down, so a retry would only displace older backups.
+      # The backup is good after exit codes 5 (a node is down) and 8 (--keep failed), so a retry would not help.
       podFailurePolicy:
         rules:
-          - {action: FailJob, onExitCodes: {operator: In, values: [5]}}
+          - {action: FailJob, onExitCodes: {operator: In, values: [5, 8]}}
       template:
         spec:
           {{- include "quorate.job" (dict "root" $ "args" (list "backup" .url (printf "--keep=%d" (int .keep)))) | nindent 10 }}

@@ -100,7 +100,7 @@ def test_the_timer_runs_a_valid_backup_command() -> None:
     assert (name, options["folder"], options["keep"]) == ("backup", Path(unit_setting("ReadWritePaths")[1:]), 7)
 
 
-@pytest.mark.parametrize(("code", "pause_s"), [(0, 86_400), (5, 86_400), (1, 600)])
+@pytest.mark.parametrize(("code", "pause_s"), [(0, 86_400), (5, 86_400), (8, 86_400), (1, 600)])
 def test_compose_repeats_a_failed_backup_sooner(code: int, pause_s: int) -> None:
     (script,) = yaml.safe_load(COMPOSE.read_text())["services"]["backup"]["command"]
     stand_ins = f'quorate() {{ echo "$@"; return {code}; }}; sleep() {{ echo "$@"; exit; }}\n'

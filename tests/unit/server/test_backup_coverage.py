@@ -85,9 +85,9 @@ def test_a_part_notes_that_its_node_was_receiving_hints() -> None:
         cluster.put(2, b"k%d" % number, b"v")
     assert cluster.hints()
     cluster.come_back(1)
-    assert [_Written(IDS[0], node).receives_hints for node in cluster.nodes.values()] == [True, False, False, False]
+    assert [_Written("", IDS[0], node).receives_hints for node in cluster.nodes.values()] == [True, False, False, False]
     cluster.world.run(10_000)
-    assert not _Written(IDS[0], cluster.nodes[1]).receives_hints
+    assert not _Written("", IDS[0], cluster.nodes[1]).receives_hints
 
 
 def test_the_nodes_of_one_region_have_all_that_it_acknowledged() -> None:

@@ -186,3 +186,13 @@ def test_names_of_nodes_that_are_no_names_of_files() -> None:
 def test_a_snapshot_that_is_none(tmp_path: Path) -> None:
     with pytest.raises(StorageError):
         Snapshot(tmp_path / "nothing")
+
+
+def test_unfinished_parts_are_removed_before_the_store_is_copied(node: Node) -> None:
+    """They may be what has filled the disk."""
+    half = node.folder / IDS[0] / "n1" / "store"
+    half.mkdir(parents=True)
+    copy_store = node.copy_store
+    node.copy_store = lambda copy: pytest.fail("the disk is full") if half.exists() else copy_store(copy)
+    node.back_up(IDS[1])
+    assert list(read_backup(node.folder, IDS[1]).parts) == ["n1"]

@@ -8,6 +8,7 @@ import pytest
 from obstore.store import MemoryStore
 
 from quorate.base.errors import CallerError, StartupError, Unavailable
+from quorate.cli.recovery.backup import _listed
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore, _translated
 from quorate.server.backups.parts import chosen_backup, verify
@@ -143,3 +144,58 @@ def test_no_client_is_made_without_credentials(monkeypatch):
 def test_errors_do_not_quote_credentials(monkeypatch, text):
     monkeypatch.setenv("AWS_SESSION_TOKEN", "sesame")
     assert "sesame" not in str(_translated("s3://bucket", OSError(text)))
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("AWS_ACCESS_KEY_ID", "sesame\n"),
+        ("AWS_SECRET_ACCESS_KEY", "sesame\r\n"),
+        ("AWS_SESSION_TOKEN", "sesame\n"),
+        ("AWS_REGION", "us-east-1\n"),
+        ("AWS_ENDPOINT_URL", ""),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:65536"),
+    ],
+)
+def test_no_client_is_made_with_a_malformed_variable(monkeypatch, name, value):
+    monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: pytest.fail("a client was made"))
+    valid = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_ENDPOINT_URL": "http://127.0.0.1:24000"}
+    for variable in {**valid, "AWS_EC2_METADATA_DISABLED": "true", name: value}.items():
+        monkeypatch.setenv(*variable)
+    with pytest.raises(CallerError, match=name) as refusal:
+        ObjectStore("s3://bucket").size("x")
+    assert "sesame" not in str(refusal.value)
+
+
+def test_a_panic_of_the_library_is_an_ordinary_error(store):
+    with pytest.raises(CallerError, match="AWS_"), store._explained("x"):
+        raise type("PanicException", (BaseException,), {})
+
+
+def test_a_list_that_arrives_after_its_files_were_removed_does_not_count(store, nodes):
+    for node in nodes:
+        node.back_up(SECOND, full=True)
+    name = f"parts/{SECOND}/n2.json"
+    late = b"".join(store.pieces(name))
+    store.delete([name])
+    nodes[1].back_up(THIRD)
+    store.upload(name, [late], len(late))
+    assert _listed(S3Archive(store), SECOND).missing == ["n2"]
+
+
+def test_two_clusters_that_mark_a_prefix_together_do_not_lock_each_other_out(store, tmp_path, monkeypatch):
+    ours, theirs = Node(tmp_path, 1), Node(tmp_path, 2)
+    ours.s3, theirs.s3, theirs.cluster_id = store, store, "d" * 32
+
+    def upload_after_theirs(*arguments):
+        monkeypatch.undo()
+        theirs.back_up(FIRST)
+        store.upload(*arguments)
+
+    monkeypatch.setattr(store, "upload", upload_after_theirs)
+    with pytest.raises(BackupFailed, match="another cluster"):
+        ours.back_up(FIRST)
+    theirs.back_up(SECOND)
+    assert S3Archive(store).ids() == [FIRST, SECOND]
+    for node in (ours, theirs):
+        node.engine.close()

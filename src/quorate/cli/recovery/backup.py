@@ -30,10 +30,12 @@ from quorate.node.restore.backups import ID_FORMAT, KEEP_MAX
 from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup, decode_metadata, verify
+from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup, decode_metadata, read_existing, verify
 
 NODES_AT_ONCE: Final = 1_024
 """All nodes are asked concurrently, up to this many, so that their copies are from nearly the same time."""
+NOT_PRUNED: Final = 8
+"""The exit code for a good backup after which `--keep` has failed."""
 
 folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
 
@@ -73,7 +75,10 @@ def backup_command() -> None:
 )
 @folder_argument
 @click.option(
-    "--keep", type=click.IntRange(1, KEEP_MAX), metavar="N", help="Afterwards, remove all backups but the latest N."
+    "--keep",
+    type=click.IntRange(1, KEEP_MAX),
+    metavar="N",
+    help="Afterwards, remove the backups before the latest N good ones.",
 )
 @click.option("--full", is_flag=True, help="Copy every file, and share none with earlier backups.")
 @click.option("--region", help="Copy only the nodes in this region. Leaves out buckets that the region does not store.")
@@ -94,6 +99,7 @@ def create_command(
       0  every node has written its part
       5  some nodes have not, but the others have every acknowledged write
       1  the backup may lack acknowledged writes; --keep removes nothing
+      8  the backup has every acknowledged write, but --keep has failed
     """
     began, backup_id = time.monotonic(), time.strftime(ID_FORMAT, time.gmtime())
     path = str(folder.absolute() if isinstance(folder, Path) else folder)
@@ -116,11 +122,12 @@ def create_command(
     if document["covered"] and "not_in_region" not in document:
         _record([member for member in everyone if member["name"] not in silent], password, backup_id)
     if keep is not None and document["covered"]:
-        document["removed"] = _prune(members, password, path, keep, parts)
+        done = [member for member in members if parts[member["name"]]["state"] == "done"]
+        document |= _prune(done, password, path, keep, backup_id)
     show_document(document, as_json, _print)
     while time.monotonic() - began < 1:  # The next backup needs another id, and ids are whole seconds.
         pause()
-    return _exit_code(document["complete"], document["covered"])
+    return NOT_PRUNED if document.get("keep_errors") else _exit_code(document["complete"], document["covered"])
 
 
 def _parts(
@@ -211,19 +218,24 @@ def _record(members: list[dict[str, Any]], password: str | None, backup_id: str)
         list(pool.map(send, members))
 
 
-def _prune(
-    members: list[dict[str, Any]], password: str | None, path: str, keep: int, parts: dict[str, dict[str, Any]]
-) -> list[str]:
-    """Have the nodes remove all but the latest `keep` backups, and return the ids of the removed ones."""
+def _prune(members: list[dict[str, Any]], password: str | None, path: str, keep: int, good_id: str) -> dict[str, Any]:
+    """Have the members remove old backups. Return the ids of the removed ones, and the error of each that failed."""
     removed: set[str] = set()
+    errors: dict[str, str] = {}
     for member in members:
-        if parts[member["name"]]["state"] == "done":
-            try:
-                with Link(member["client_address"], password) as link:
-                    removed.update(link.document("KV.BACKUP", "PRUNE", path, keep)["removed"])
-            except QuorateError as error:
-                click.echo(f"{member['name']}: old backups were not removed: {error}", err=True)
-    return sorted(removed)
+        try:
+            with Link(member["client_address"], password) as link:
+                try:
+                    reply = link.document("KV.BACKUP", "PRUNE", path, keep, good_id)
+                except CallerError as error:
+                    if "KV.BACKUP takes" not in str(error):
+                        raise
+                    reply = link.document("KV.BACKUP", "PRUNE", path, keep)  # The node runs 0.10, which takes no id.
+                removed.update(reply["removed"])
+        except QuorateError as error:
+            errors[member["name"]] = str(error)
+            click.echo(f"{member['name']}: old backups were not removed: {error}", err=True)
+    return {"removed": sorted(removed), "keep_errors": errors}
 
 
 def _exit_code(complete: bool, covered: bool) -> int:
@@ -278,7 +290,7 @@ def _listed(archive: Archive, backup_id: str) -> Backup:
     """Read a backup for the list. One of a newer version is shown without parts, so that it does not hide the
     others."""
     try:
-        return archive.read(backup_id)
+        return read_existing(archive, backup_id)
     except NewerFormat as error:
         click.echo(str(error), err=True)
         return Backup(backup_id, Path(backup_id), {}, {"all": str(error)})

@@ -41,6 +41,9 @@ class Backups(Protocol):
         """Store durably that the backup `backup_id` has every acknowledged write, for `status` and the metrics."""
         ...
 
-    def prune(self, folder: str, keep: int, reply: Callable[[Admin | Failure], None]) -> None:
-        """Remove all backups from `folder` but the latest `keep` that have a part of this node."""
+    def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
+        """Remove the backups in `folder` that are older than the latest `keep` with every acknowledged write.
+
+        `good_id` is such a backup, which the caller has just made. The command line of 0.10 does not name it.
+        """
         ...

@@ -2,7 +2,7 @@
 
     PREFIX / parts / 20261223T161500Z / n1.json         the list of a part's files, written last
              files / n1 / 20261223T161500Z / 000042.sst   a file, under the backup that first uploaded it
-             cluster / ID                                 the cluster that the prefix belongs to
+             cluster / ID / n1                            the cluster that the prefix belongs to
 
 S3 has no hard links, so a part refers to the unchanged files of earlier backups. Two rules keep those safe:
 
@@ -16,6 +16,7 @@ import contextlib
 import re
 import shutil
 from collections.abc import Callable, Collection, Iterable
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +25,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, NewerFormat, StartupError
 from quorate.base.limits import MIB
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import Backup, Part, StoredFile, folder_of, is_id
+from quorate.server.backups.parts import Backup, Part, StoredFile, folder_of, good_backups, is_id
 from quorate.server.backups.writer import BackupFailed, Writer, backups_before
 from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document, reason
 
@@ -63,6 +64,13 @@ class S3Archive:
                 backup.parts[part.node] = part
         return backup
 
+    def has(self, backup: Backup, node: str, file: StoredFile) -> bool:
+        return _file_name(node, file) in self._files
+
+    @cached_property
+    def _files(self) -> set[str]:
+        return {f"files/{name}" for name, _ in self.store.sizes("files")}
+
     def part(self, backup_id: str, folder: str) -> Part:
         """Fetch one part's list of files. Raises `StartupError` if it is damaged."""
         name, body = _part_name(backup_id, folder), b""
@@ -89,22 +97,20 @@ class S3Archive:
                 except OSError as error:
                     raise CallerError(f"cannot write to {folder.parent}: {reason(error)}. {advice}") from None
 
-    def require_cluster(self, cluster_id: str) -> bool:
-        """Raise `BackupFailed` if the prefix belongs to another cluster. Return False if it belongs to none yet."""
-        owners = [name for name, _ in self.store.sizes("cluster")]
-        if others := ", ".join(owner for owner in owners if owner != cluster_id):
+    def require_cluster(self, cluster_id: str) -> None:
+        """Raise `BackupFailed` if a node of another cluster has marked the prefix."""
+        if others := ", ".join({name.partition("/")[0] for name, _ in self.store.sizes("cluster")} - {cluster_id}):
             raise BackupFailed(f"{self} is for backups of another cluster, {others}. Choose another prefix")
-        return bool(owners)
 
     def prune(self, node: str, keep: int, members: Collection[str]) -> list[str]:
-        """Remove the backups before the latest `keep` that have a part of `node`, and return their ids.
+        """Remove the backups before the latest `keep` good ones with a part of `node`, and return their ids.
 
         Then delete the files that no backup needs: those of `node`, and of nodes that are no longer `members`.
         """
-        old = backups_before(self.ids(), self.ids(node), keep)
+        old = backups_before(self.ids(), good_backups(self, node, keep), keep)
         self.store.delete(_part_name(one, folder) for one in old for folder in self._nodes.pop(one))
         others = {folder_of(member) for member in members} - {folder_of(node)}
-        stored = [f"files/{name}" for name, _ in self.store.sizes("files") if name.partition("/")[0] not in others]
+        stored = [name for name in self._files if name.split("/")[1] not in others]
         parts = (
             self.part(one, folder) for one, nodes in self._nodes.items() for folder in nodes if folder not in others
         )
@@ -118,16 +124,22 @@ class S3PartWriter(Writer[ObjectStore]):
 
     def _prepare(self) -> dict[str, StoredFile]:
         archive = S3Archive(self._target)
-        if not archive.require_cluster(self._cluster_id):
-            self._target.upload(f"cluster/{self._cluster_id}", [], 0)
+        own, mark = archive.ids(self._node), f"cluster/{self._cluster_id}/{folder_of(self._node)}"
+        try:
+            archive.require_cluster(self._cluster_id)
+            self._target.upload(mark, [], 0)
             archive.require_cluster(self._cluster_id)  # Another cluster may have begun at the same time.
-        own = archive.ids(self._node)
+        except BackupFailed:
+            if not own:  # Withdraw, or the two clusters would lock each other out.
+                self._target.delete([mark])
+            raise
         if self._id in own:
             raise BackupFailed(f"{archive} has backup {self._id} already. Start another backup")
         self._check_order(archive)
         folder = f"files/{folder_of(self._node)}"
         sizes = {f"{folder}/{name}": size for name, size in self._target.sizes(folder)}
-        # Files that are newer than the latest part are left over from interrupted backups.
+        # Files that are newer than the latest part are left over from interrupted backups. If the list of
+        # such a part still arrives, `read_existing` excludes it.
         latest = max(own, default="")
         self._target.delete(name for name in sizes if _is_backup_file(name) and name.split("/")[2] > latest)
         for backup_id in reversed(own):

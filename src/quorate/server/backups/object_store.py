@@ -32,6 +32,13 @@ _RETRIES_MAX: Final = 8
 """With pauses of up to 5 seconds, so that a backup outlasts a short restart of the server."""
 _URL: Final = re.compile(r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/(?!\.\.?(?:/|$))[^/?#\x00-\x1f\x7f]+)*)/?", re.ASCII)
 _CREDENTIALS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
+_ENDPOINT: Final = r"https?://(?:[\w.-]+|\[[\da-fA-F:.]+\])(?::(\d{1,5}))?(?:/[\w./-]*)?"
+_SETTINGS: Final = (
+    (_CREDENTIALS, r"[^\x00-\x1f\x7f]*", "one line of text"),
+    (("AWS_REGION", "AWS_DEFAULT_REGION"), r"[\w.-]+", "a name such as us-east-1"),
+    (("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"), _ENDPOINT, "http[s]://HOST[:PORT]"),
+)
+"""Variables that make the library panic if they are malformed, with their pattern and its description."""
 _ADVICE: Final = {
     "NoSuchBucket": "Create the bucket first",
     "InvalidAccessKeyId": "Check AWS_ACCESS_KEY_ID",
@@ -127,11 +134,14 @@ class ObjectStore:
                 f"{self} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment. To write a backup, "
                 "every node must be started with them"
             )
+        for names, pattern, form in _SETTINGS:
+            for name in filter(os.environ.__contains__, names):
+                match = re.fullmatch(pattern, os.environ[name], re.ASCII)
+                if match is None or any(int(port) > 65_535 for port in match.groups("0")):
+                    raise CallerError(f"{name} must be {form}, with no newline at its end. Correct it, or unset it")
         from obstore.store import S3Store  # noqa: PLC0415 - an optional dependency
 
         endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL") or ""
-        if endpoint and not re.fullmatch(r"https?://[\w.:\[\]-]+(/[\w./-]*)?", endpoint, re.ASCII):
-            raise CallerError("AWS_ENDPOINT_URL must be https://HOST[:PORT] or http://HOST[:PORT]")
         options: ClientConfig = {"allow_http": endpoint.startswith("http://"), "timeout": timedelta(seconds=60)}
         if authorities := os.environ.get("AWS_CA_BUNDLE"):
             try:
@@ -155,6 +165,10 @@ class ObjectStore:
             yield
         except (BaseError, OSError, ValueError) as error:
             raise _translated(f"{self}/{name}".rstrip("/"), error) from None
+        except BaseException as error:
+            if type(error).__name__ != "PanicException":  # A panic in Rust, whose class cannot be imported.
+                raise
+            raise CallerError(f"the S3 library cannot make a request for {self}. Check the AWS_ variables") from None
 
 
 def _translated(url: str, error: Exception) -> QuorateError | FileNotFoundError:

@@ -2,6 +2,7 @@
 
     FOLDER / 20261223T161500Z / n1 / part.json     the list of the part's files, written last
                                      store/        a copy of the node's store
+                                     good          exists if the backup has every acknowledged write
              cluster / ID                          the cluster that the folder belongs to
 
 Each node writes one *part*, which describes both itself and the cluster. So there is no central file that could be
@@ -13,7 +14,9 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import os
 from collections.abc import Callable, Iterator
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import quote
@@ -38,6 +41,7 @@ if TYPE_CHECKING:
 
 PART_NAME: Final = "part.json"
 STORE_NAME: Final = "store"
+GOOD_NAME: Final = "good"
 CLUSTER_NAME: Final = "cluster"
 PIECE_BYTES: Final = MIB
 _decode_metadata: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode
@@ -281,6 +285,9 @@ class Archive(Protocol):
     def read(self, backup_id: str) -> Backup:
         """Read the descriptions of a backup's parts, but not their data. Raises `NewerFormat` for a newer part."""
 
+    def has(self, backup: Backup, node: str, file: StoredFile) -> bool:
+        """True if a file of the part of `node` exists."""
+
 
 class Folder:
     """The backups in a folder. Implements `Archive`."""
@@ -296,6 +303,25 @@ class Folder:
 
     def read(self, backup_id: str) -> Backup:
         return read_backup(self.path, backup_id)
+
+    def has(self, backup: Backup, node: str, file: StoredFile) -> bool:
+        return os.access(backup.store_of(node) / file.name, os.F_OK)
+
+
+def read_existing(archive: Archive, backup_id: str) -> Backup:
+    """Read a backup as `Archive.read` does, but exclude the parts that list a file that does not exist."""
+    backup = archive.read(backup_id)
+    for node, part in list(backup.parts.items()):
+        if not all(archive.has(backup, node, file) for file in part.files):
+            backup.exclude(node, "some of its files are missing")
+    return backup
+
+
+def good_backups(archive: Archive, node: str, count: int) -> list[str]:
+    """Return the ids of the latest `count` backups with a part of `node` whose parts in `archive` have every
+    acknowledged write, the latest first."""
+    backups = (read_existing(archive, backup_id) for backup_id in reversed(archive.ids()))
+    return list(islice((one.id for one in backups if node in one.parts and not one.uncovered()[0]), count))
 
 
 def chosen_backup(place: Path | Archive, backup_id: str | None) -> Backup:

@@ -26,7 +26,7 @@ from quorate.node.store import Admin
 from quorate.server.backups.in_s3 import S3Archive, S3PartWriter
 from quorate.server.backups.object_store import SCHEME, ObjectStore
 from quorate.server.backups.parts import Part, StoredFile, is_id
-from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune
+from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune, record_good
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_as, reason, write_document
 
@@ -47,7 +47,8 @@ class _GoodBackup(msgspec.Struct):
 class _Written:
     """The state of the part that is being written, or was written last."""
 
-    def __init__(self, backup_id: str, node: Node) -> None:
+    def __init__(self, folder: str, backup_id: str, node: Node) -> None:
+        self.folder = folder
         self.backup_id = backup_id
         self.metadata = msgspec.msgpack.encode(node.view.metadata.public()).hex()
         self.users = dict(node.view.metadata.users)
@@ -118,7 +119,7 @@ class BackupService:
         except CallerError as error:
             reply(Failure("caller", str(error)))
             return
-        written = self._written = _Written(backup_id, self._node)
+        written = self._written = _Written(folder, backup_id, self._node)
         identity, describe = self._identity, self._describer(written, regional)
         how = (backup_id, identity.cluster_id, identity.name, full, describe, written.progress)
         writer = PartWriter(Path(folder), *how) if store is None else S3PartWriter(store, *how)
@@ -152,7 +153,7 @@ class BackupService:
         """Return the state of the most recent part, for the dashboard."""
         return None if self._written is None else msgspec.convert(self._document(), LastBackup)
 
-    def prune(self, folder: str, keep: int, reply: Callable[[Admin | Failure], None]) -> None:
+    def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
         if self._running() or self._pruning:
             reply(Failure("caller", "this node is still writing or removing a backup"))
             return
@@ -161,7 +162,7 @@ class BackupService:
         def remove() -> dict[str, Any]:
             try:
                 if not folder.startswith(SCHEME):
-                    return {"removed": prune(Path(folder), identity.name, keep)}
+                    return {"removed": prune(Path(folder), identity.name, keep, good_id)}
                 archive = S3Archive(ObjectStore(folder))
                 archive.require_cluster(identity.cluster_id)
                 return {"removed": archive.prune(identity.name, keep, members)}
@@ -177,18 +178,21 @@ class BackupService:
             return
         # A time in the future, from a wrong clock, would silence the alert for overdue backups.
         began_s = min(calendar.timegm(time.strptime(backup_id, ID_FORMAT)), int(time.time()))
+        written = self._written
 
         def store() -> dict[str, Any]:
             write_document(self._last_path, _GoodBackup(self._identity.cluster_id, began_s))
             self._node.inspection.last_backup_s = began_s
+            if written is not None and written.backup_id == backup_id and not written.folder.startswith(SCHEME):
+                record_good(Path(written.folder), backup_id, self._identity.name)
             return {"last_backup_s": began_s}
 
-        self._in_thread(store, f"cannot write {self._last_path}", reply)
+        self._in_thread(store, f"cannot record backup {backup_id}", reply)
 
     def _in_thread(
         self, work: Callable[[], dict[str, Any]], failure: str, reply: Callable[[Admin | Failure], None]
     ) -> None:
-        """Reply with the result of `work`, which blocks. `failure` begins the message for an `OSError`."""
+        """Reply with the result of `work`, which blocks. `failure` begins the message if it fails."""
 
         def run() -> None:
             result: Admin | Failure
@@ -198,6 +202,9 @@ class BackupService:
                 result = Failure("unavailable", f"{failure}: {reason(error)}")
             except QuorateError as error:
                 result = Failure("caller", str(error))
+            except BaseException as error:  # A panic in a Rust library is not an `Exception`.
+                result = Failure("unavailable", f"{failure}: {type(error).__name__}: {error}; this is a bug")
+                log.exception("%s; this is a bug", failure)
             self._scheduler.deliver(lambda: reply(result))
 
         threading.Thread(target=run, name="quorate-backup-files", daemon=True).start()
@@ -224,7 +231,7 @@ class BackupService:
         except QuorateError as error:
             written.problem = str(error)
             log.error("backup %s has failed on this node: %s", written.backup_id, error)
-        except Exception as error:
+        except BaseException as error:  # A panic in a Rust library is not an `Exception`.
             written.problem = f"{type(error).__name__}: {error}; this is a bug"
             log.exception("backup %s has failed on this node; this is a bug", written.backup_id)
         written.seconds = time.monotonic() - written.began_s

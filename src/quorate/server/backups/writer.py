@@ -29,6 +29,7 @@ from quorate.base.errors import QuorateError, StartupError
 from quorate.base.limits import BACKUP_BYTES_PER_S_MAX, BACKUP_FREE_FRACTION_MIN
 from quorate.server.backups.parts import (
     CLUSTER_NAME,
+    GOOD_NAME,
     PART_NAME,
     PIECE_BYTES,
     STORE_NAME,
@@ -38,6 +39,7 @@ from quorate.server.backups.parts import (
     StoredFile,
     backup_ids,
     folder_of,
+    good_backups,
     pieces,
     read_part,
 )
@@ -90,7 +92,8 @@ class Writer(ABC, Generic[Target]):
         lower_thread_priority(NICENESS)
         try:
             shutil.rmtree(copy, ignore_errors=True)
-            copy_store(copy)  # This comes first, because transactions wait for it, and the target may be slow.
+            self._free_space()
+            copy_store(copy)  # This comes early, because transactions wait for it, and the target may be slow.
             earlier = self._prepare()
             try:
                 sources = sorted(copy.iterdir())
@@ -105,9 +108,12 @@ class Writer(ABC, Generic[Target]):
         finally:
             shutil.rmtree(copy, ignore_errors=True)
 
+    def _free_space(self) -> None:
+        """Remove this node's unfinished parts, if the target may be on the disk where the store is copied."""
+
     @abstractmethod
     def _prepare(self) -> dict[str, StoredFile]:
-        """Check the target, and remove this node's unfinished parts. Return the files of its latest part, by name."""
+        """Make the target ready for the new part. Return the files of this node's latest part, by name."""
 
     @abstractmethod
     def _share(self, file: StoredFile) -> bool:
@@ -181,17 +187,18 @@ class PartWriter(Writer[Path]):
     def _part(self) -> Path:
         return self._target / self._id / folder_of(self._node)
 
-    def _prepare(self) -> dict[str, StoredFile]:
+    def _free_space(self) -> None:
         if (self._part / PART_NAME).exists():
             raise BackupFailed(f"{self._part} exists already. Start another backup")
         self._check_order(Folder(self._target))
         self._mark_folder()
-        own = [self._target / backup_id / folder_of(self._node) for backup_id in backup_ids(self._target)]
-        for directory in own:
+        for directory in _own_parts(self._target, self._node).values():
             if directory.exists() and not (directory / PART_NAME).exists():
                 shutil.rmtree(directory)
+
+    def _prepare(self) -> dict[str, StoredFile]:
         (self._part / STORE_NAME).mkdir(parents=True)
-        for directory in reversed(own):
+        for directory in reversed(_own_parts(self._target, self._node).values()):
             with contextlib.suppress(StartupError):  # If this part's list is damaged, try the part before it.
                 if (part := read_part(directory)) is not None:
                     self._earlier_part = directory
@@ -255,18 +262,38 @@ class PartWriter(Writer[Path]):
             )
 
 
-def backups_before(ids: list[str], own: list[str], keep: int) -> list[str]:
-    """Return those of `ids` that are older than the latest `keep` of `own`, the backups with a part of this node."""
-    return [backup_id for backup_id in ids if len(own) > keep and backup_id < own[-keep]]
+def _own_parts(folder: Path, node: str) -> dict[str, Path]:
+    """Return the folder for the part of `node` in each backup, by id and the oldest first. It may not exist."""
+    return {backup_id: folder / backup_id / folder_of(node) for backup_id in backup_ids(folder)}
 
 
-def prune(folder: Path, node: str, keep: int) -> list[str]:
-    """Remove the backups before the latest `keep` that have a part of `node`; returns their ids. Raises `OSError`.
+def record_good(folder: Path, backup_id: str, node: str) -> None:
+    """Record that a backup has every acknowledged write, which a node cannot tell from its own part alone."""
+    with contextlib.suppress(FileNotFoundError):  # The part has failed, or was removed.
+        (folder / backup_id / folder_of(node) / GOOD_NAME).touch()
 
-    Other nodes' parts are removed too. Otherwise those of a node that has left would stay for ever.
+
+def backups_before(ids: list[str], good: list[str], keep: int) -> list[str]:
+    """Return those of `ids` that are older than the latest `keep` of `good`, which has the latest first."""
+    return [backup_id for backup_id in ids if len(good) >= keep and backup_id < good[keep - 1]]
+
+
+def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> list[str]:
+    """Remove the backups before the latest `keep` good ones with a part of `node`; return their ids. Raises `OSError`.
+
+    `good_id` is the good backup that the caller has just made. If it does not look good in `folder`, the other parts
+    are on other disks, and what `record_good` has recorded counts too.
+
+    Other nodes' parts are removed as well. Otherwise those of a node that has left would stay for ever.
     """
-    own = [backup_id for backup_id in backup_ids(folder) if (folder / backup_id / folder_of(node) / PART_NAME).exists()]
-    old = backups_before(backup_ids(folder), own, keep)
+    own = {one: part for one, part in _own_parts(folder, node).items() if (part / PART_NAME).exists()}
+    good = good_backups(Folder(folder), node, keep)
+    if good_id is None and not good:  # The command line of 0.10 sends no id, but prunes only after a good backup.
+        good_id = max(own, default=None)
+    if good_id is not None and good_id not in good:
+        record_good(folder, good_id, node)
+        good = [one for one in reversed(own) if one in good or (own[one] / GOOD_NAME).exists()]
+    old = backups_before(backup_ids(folder), good, keep)
     for backup_id in old:
         # Renamed first: a backup that is half removed must not look like one that is damaged. Other nodes may remove
         # the same one.

@@ -30,8 +30,8 @@ class FakeBackups:
     def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
         self._answer((stage,), reply)
 
-    def prune(self, folder: str, keep: int, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer((folder, keep), reply)
+    def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
+        self._answer((folder, keep, good_id), reply)
 
     def _answer(self, asked: tuple[Any, ...], reply: Callable[[Admin | Failure], None]) -> None:
         self.asked.append(asked)
@@ -47,10 +47,12 @@ def test_each_command_arrives() -> None:
         ("START", "/b", "20261223T161500Z", "FULL", "REGION"),
         ("STATUS",),
         ("PRUNE", "/b", "7"),
+        ("PRUNE", "/b", "7", "20261223T161500Z"),
     ):
         assert json.loads(session.call("KV.BACKUP", *arguments)) == {"state": "done"}
     options = [(False, False), (True, False), (True, True)]
-    assert backups.asked == [*(("/b", "20261223T161500Z", *chosen) for chosen in options), (), ("/b", 7)]
+    pruned = [("/b", 7, None), ("/b", 7, "20261223T161500Z")]
+    assert backups.asked == [*(("/b", "20261223T161500Z", *chosen) for chosen in options), (), *pruned]
     assert json.loads(session.call("KV.RESTORE", "BEGIN", "17", "carts")) == {"empty": True}
     session.call("KV.RESTORE", "BEGIN", "18")
     session.call("KV.RESTORE", "RECORDS", "carts:a:b", "body", "default:a:b", "", ":1:x", "")

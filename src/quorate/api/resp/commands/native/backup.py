@@ -41,7 +41,7 @@ HOLD_MAX_MS: Final = 60_000
 
 
 def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
-    """KV.BACKUP START folder id [FULL] [REGION] | STATUS | DONE id | PAUSE stage | PRUNE folder keep"""
+    """KV.BACKUP START folder id [FULL] [REGION] | STATUS | DONE id | PAUSE stage | PRUNE folder keep [id]"""
     backups = _backups(connection)
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"STATUS"]:
@@ -53,12 +53,11 @@ def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
             backups.record(_id(name), connection.pending_reply().tell)
         case [b"PAUSE", stage] if stage.upper().decode("latin-1") in PAUSE_STAGES:
             backups.pause(stage.upper().decode(), connection.pending_reply().tell)
-        case [b"PRUNE", folder, keep]:
-            backups.prune(
-                _path(folder), integer(keep, "the number to keep", 1, KEEP_MAX), connection.pending_reply().tell
-            )
+        case [b"PRUNE", folder, keep, *good] if len(good) <= 1:
+            count, good_id = integer(keep, "the number to keep", 1, KEEP_MAX), _id(good[0]) if good else None
+            backups.prune(_path(folder), count, good_id, connection.pending_reply().tell)
         case _:
-            raise CallerError("KV.BACKUP takes START folder id [FULL], STATUS, DONE id, or PRUNE folder keep")
+            raise CallerError("KV.BACKUP takes START folder id [FULL], STATUS, DONE id, or PRUNE folder keep [id]")
 
 
 def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:

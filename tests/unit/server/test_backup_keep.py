@@ -1,0 +1,78 @@
+"""`--keep` counts only good backups, wherever the parts are, and every failure reaches the command."""
+
+from __future__ import annotations
+
+import queue
+from types import SimpleNamespace
+
+import pytest
+from obstore.store import MemoryStore
+
+from quorate.server.backups.in_s3 import S3Archive
+from quorate.server.backups.object_store import ObjectStore
+from quorate.server.backups.service import BackupService
+from quorate.server.backups.writer import prune
+from tests.unit.server.backup_nodes import IDS, Node
+
+MEMBERS = ["n1", "n2", "n3"]
+
+
+@pytest.fixture(params=["s3", "shared folder", "own folders"])
+def nodes(request, tmp_path):
+    store = ObjectStore("s3://bucket")
+    store._store = MemoryStore()
+    nodes = [Node(tmp_path, number, 3) for number in (1, 2)]  # The third node is down.
+    for node in nodes:
+        node.s3 = store if request.param == "s3" else None
+        if request.param == "own folders":
+            node.folder = tmp_path / f"{node.name}-backups"
+    yield nodes
+    for node in nodes:
+        node.engine.close()
+
+
+def back_up(nodes, backup_id):
+    for node in nodes:
+        node.back_up(backup_id)
+
+
+def removed(node, keep, good_id):
+    if node.s3 is not None:
+        return S3Archive(node.s3).prune(node.name, keep, MEMBERS)
+    return prune(node.folder, node.name, keep, *filter(None, [good_id]))
+
+
+@pytest.mark.parametrize("named", [True, pytest.param(False, id="command line of 0.10", marks=pytest.mark.extended)])
+def test_failed_backups_do_not_displace_good_ones(nodes, named):
+    found = []
+    for backup_id in IDS:
+        is_good = backup_id != IDS[1]
+        back_up(nodes if is_good else nodes[:1], backup_id)
+        if is_good:
+            found.append(removed(nodes[0], 2, backup_id if named else None))
+    assert found == [[], [], IDS[:2]]
+
+
+@pytest.mark.extended
+def test_a_later_partial_backup_does_not_displace_the_one_that_prunes(nodes):
+    back_up(nodes, IDS[0])
+    back_up(nodes, IDS[1])
+    back_up(nodes[:1], IDS[2])
+    assert removed(nodes[0], 1, IDS[1]) == IDS[:1]
+
+
+def panic(*_):
+    raise BaseException("a panic")
+
+
+def test_a_panic_ends_the_part():
+    written = SimpleNamespace(backup_id=IDS[0], began_s=0, ended=False)
+    BackupService._write(SimpleNamespace(_copy=None), written, SimpleNamespace(write=panic))
+    assert written.ended and "a panic" in written.problem
+
+
+def test_a_panic_in_a_thread_is_answered():
+    replies = queue.Queue()
+    service = SimpleNamespace(_scheduler=SimpleNamespace(deliver=lambda callback: callback()))
+    BackupService._in_thread(service, panic, "cannot prune", replies.put)
+    assert replies.get(timeout=2).kind == "unavailable"
