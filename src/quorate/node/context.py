@@ -1,4 +1,4 @@
-"""What every subject in `node/` may use of the node that it runs in."""
+"""The shared parts of a node. Each subfolder of `node/` reaches the rest of the node through them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class NodeContext:
 
     queues: KeyQueues
     coordinator: Coordinator
-    """The coordinator of the plain path."""
+    """The coordinator for whole values in always-writable buckets (`node.plain.path`)."""
 
     def __init__(
         self,
@@ -57,12 +57,12 @@ class NodeContext:
         self.storage = storage
         self.bootstrap = bootstrap
         self.parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
-        """The same parts, as `dynamo/` knows them."""
+        """The same parts, bundled for the classes in `dynamo/`."""
         self.write_holds = WriteHolds(ports.clock)
         self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)
         self.late_attempts = LateAttempts(ports, read_only_mode, view, peers, load, storage)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
-        """The simulator's checks set this to see the key, record and reported conflict of each second round."""
+        """A hook for the simulator. It gets the key, record and conflict of each `node.plain.second_round`."""
 
     def place(self, bucket: BucketView, name: bytes, key: bytes) -> tuple[int, Placement]:
         """The partition of a key, and its replicas."""

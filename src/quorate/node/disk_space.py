@@ -1,4 +1,4 @@
-"""Watches the free disk space, and makes the node read-only before a write could fail. Then all later writes would.
+"""Watches the free disk space, and makes the node read-only before a write fails and blocks all later ones.
 
 A disk fills in two stages. Near the *reserve* that the engine needs for its flushes and compactions, the node
 coordinates no write that adds data, but still stores what other coordinators send. So if all disks fill together,
@@ -27,7 +27,7 @@ RESERVE_CHECK_INTERVAL_MS: Final = 100
 SLACK_BYTES: Final = 64 * MIB
 """Extra room for the writes that arrive between two checks. On a small disk, it is a sixteenth of the disk instead."""
 DELETES_SHARE: Final = 0.01
-"""The share of the disk that is kept for deletes between the two stages, in addition to twice the slack."""
+"""The share of the disk between the two stages, kept for deletes. Twice `SLACK_BYTES` is added to it."""
 
 log = logging.getLogger("quorate.storage")
 

@@ -197,8 +197,7 @@ class Node:
             self.on_disk_failed(error)
 
     def stop(self) -> None:
-        """Write the queued records and the Merkle trees. The caller closes the transport before this, and the engine
-        after."""
+        """Flush queued records and Merkle trees. Close the transport before this call, and the engine after it."""
         self.has_stopped = True
         self.disk_watch.stop()
         self.anti_entropy.stop()
@@ -251,7 +250,7 @@ class Node:
             self.introductions.begin(member)
 
     def on_introduced(self, member: int) -> None:
-        """Called when `member` and this node have checked each other's stores. From now on it counts as connected."""
+        """Count `member` as connected, now that it and this node have exchanged the state of their stores."""
         self.peers.on_connected(member)
         self.readiness.on_introduced(member)
         self.ring_service.on_connected()
@@ -382,7 +381,7 @@ class Node:
         self.bootstrap.on_state(peer, state.empty, state.keeps_hints_for)
 
     def _end(self, reason: str) -> None:
-        """Stop serving for good. The process logs the reason as it ends."""
+        """Stop serving permanently. The process logs the reason as it exits."""
         self.view.stop_serving()
         self.read_only_mode.enter(Cause.ENDED, reason)
 
@@ -448,8 +447,7 @@ class Node:
         self.storage.pages.own_record = self._merged_record
 
     def _merged_record(self, key: bytes) -> Record | None:
-        """The local record that a peer's copy is merged with. Registers have none, because their copies replace each
-        other."""
+        """The local record to merge a peer's copy with. None under `conflicts=none`, where copies never merge."""
         return None if self.view.bucket_of(key).serialised else self.storage.records.previous(key)[0]
 
     def _make_transactions(self) -> None:

@@ -1,4 +1,4 @@
-"""What the plain, merging and consensus paths all add to the paper's coordinator."""
+"""The base class of the three request paths (`node.router`): what they all add to the paper's coordinator."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ WITH_CONFLICTS: Final = "the bucket has just become always writable"
 
 
 def request_of(put: Put) -> PutRequest:
-    """On a full node, every put has the full request."""
+    """The request of `put`. The cast is safe, because a full node creates only `PutRequest`s."""
     return cast(PutRequest, put.request)
 
 
@@ -43,7 +43,7 @@ def is_for_register(request: PutRequest) -> bool:
 
 
 class Path(Coordinator):
-    """Adds the states of buckets, nearly full disks, requeued items and regions."""
+    """A coordinator that also handles read-only buckets, nearly full disks, undelivered pops and regions."""
 
     def __init__(
         self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
@@ -96,7 +96,7 @@ class Path(Coordinator):
         return False
 
     def _on_changes_from_client(self, put: Put) -> None:
-        """Called for a write of elements on the node that the client has asked, before it is routed."""
+        """A hook for a write of a counter or collection. It runs on the client's node, before any forwarding."""
 
     def _is_held_up(self, put: Put, request: PutRequest) -> bool:
         """Delay or refuse a write during a restore, while the disk is behind, or in a read-only bucket."""
@@ -127,7 +127,8 @@ class Path(Coordinator):
         return placement.coordinates or (placement.may_act_as_fallback and not bucket.is_strict(placement))
 
     def _is_read_only_for(self, put: Put) -> bool:
-        """A nearly full node still takes removals, and writes that finish a transaction, a pop or a move."""
+        """True if this node must refuse `put`. A nearly full one still accepts removals, and writes that finish a
+        transaction, a pop or a move."""
         mode = self.node.read_only_mode
         if not mode.no_growth:
             return False
@@ -168,6 +169,6 @@ class Path(Coordinator):
         return plan
 
     def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
-        """While this node writes without contact to the others, it uses only new actors (`lone_writes`)."""
+        """The local record. While cut off, this node writes only as new actors (`node.buckets.lone_writes`)."""
         found, first_actor = super().local_record(key, placement, plan), self.node.storage.first_actor
         return (found[0], 0, found[2]) if first_actor and found[1] < first_actor else found

@@ -1,4 +1,7 @@
-"""The replica of a full node. It also serves registers and large collections, and reports conflicts to coordinators."""
+"""The replica's side of reads and writes: it stores what coordinators send, and reports versions they had missed.
+
+It also serves *registers* (keys of `conflicts=none` buckets), and large collections that are stored in *pages*.
+"""
 
 from __future__ import annotations
 
@@ -47,15 +50,13 @@ _Conflicting = tuple[tuple[int, int], Told | PagedConflict]
 
 
 class ExtendedReplica(Replica):
-    """Handles the reads and writes of all three paths."""
-
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node.parts)
         self._node = node
         self._storage = node.storage
         self._contests = ConflictReplies(node.ports, node.storage.pages)
         self._early: dict[int, EarlyResult] = {}
-        """For each coordinator, the result that belongs to its next write."""
+        """For each coordinator, the client's reply to send once its next write is stored here (`node.crdt.put`)."""
         self._on_conflict: CommitCallback = self._report_conflict
 
     def handlers(self) -> dict[type, Handler]:
@@ -124,7 +125,7 @@ class ExtendedReplica(Replica):
             super()._on_write_error(member, message, age_ms, error)
 
     def _acknowledge_uncertain(self, origin: tuple[int, int], durable: bool) -> None:
-        """The write is stored, but this replica is bootstrapping, and may lack versions that it should replace."""
+        """Acknowledge a write, but warn that this replica is bootstrapping and may lack versions to replace."""
         self._send(origin[0], WriteReply(origin[1], _UNCERTAIN if durable else _READ_ONLY))
 
     def _report_conflict(self, conflicting: _Conflicting, durable: bool, status: int = _CONFLICT) -> None:
@@ -173,7 +174,8 @@ class ExtendedReplica(Replica):
         self._storage.hints.keep(message.replica, message.key, message.body, message.flags, 0, callback, argument)
 
     def _awaits_pages(self, member: int, message: HintedWrite, age_ms: float, record: Record) -> bool:
-        """Raises `Overloaded` rather than copy a very large collection without need. The coordinator keeps the hint."""
+        """True if the hint must wait for its collection's pages. Raises `Overloaded` if the collection is too large to
+        copy here; the coordinator then keeps the hint."""
         missing = self._storage.pages.lacking(message.key, message.body)
         if missing is None:
             return False
@@ -206,7 +208,7 @@ class ExtendedReplica(Replica):
         return not (view.has_registers and view.bucket_of(key).serialised and self._storage.registers.doubts(key))
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
-        """A register counts as a vote only once it is on the disk."""
+        """Send the record, but wait for a register's running fsync first: the reader counts the reply as a vote."""
         if key in self._storage.registers.syncing:
             self._storage.commits.wait(True, self._on_synced, (member, reply))
         else:

@@ -1,4 +1,4 @@
-"""The put of a full node: the paper's fields, and those of TTLs, retries, collections and transactions."""
+"""The put request of a full node: the paper's fields, and those for TTLs, retries, collections and transactions."""
 
 from __future__ import annotations
 
@@ -22,25 +22,25 @@ from quorate.node.transactions.intent_types import Step
 AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
-"""An `age_ms` for a first attempt that is marked as `repeated`, because its repeats may follow much later."""
+"""The `age_ms` of a first attempt that is flagged `repeated` anyway, because its retries may follow much later."""
 
 
 class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Identifies a register write that a node forwards and may repeat (`node.consensus.completions`)."""
+    """Identifies a forwarded `conflicts=none` write, so that it runs at most once (`node.consensus.completions`)."""
 
     member: Number
     incarnation: Count
     number: Count
     floor: Count
-    """The lowest number among this member's unanswered writes of the key."""
+    """The lowest `number` among the writes of this key for which `member` still awaits a reply."""
     ring_version: Count
     """The ring version at the first attempt."""
     attempt: Count = 0
-    """How many earlier attempts may have been done."""
+    """How many earlier attempts may have taken effect."""
 
 
 class OriginNode(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Identifies a pop or GETDEL at the node that its client has asked (`node.leases.origin_nodes`)."""
+    """Identifies a pop or GETDEL, and the node that its client is connected to (`node.leases.origin_nodes`)."""
 
     member: Number
     incarnation: Count
@@ -53,7 +53,7 @@ class PutRequest(PlainPutRequest, frozen=True):
     repeated: bool = False
     """True if an earlier attempt with the same `operation` may have been stored."""
     changes: Changes = ()
-    """Changes of a counter or collection (`node.crdt.changes`). A put that has any has no `value` and no
+    """Changes to a counter or collection (`node.crdt.changes`). A put with changes has no `value` and no
     `operation`."""
     condition: Annotated[int, Meta(ge=ALWAYS, le=IF_UNCHANGED)] = ALWAYS
     """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since `context` was read. It needs a `conflicts=none` bucket."""
@@ -81,13 +81,12 @@ class PutRequest(PlainPutRequest, frozen=True):
     """True if the value keeps the TTL that was read with `context`, including concurrent changes of that TTL
     (`node.expiry.kept_expiry`)."""
     origin_node: OriginNode | None = None
-    """For a pop or GETDEL, the client's node, which must learn what is taken before the removal is stored."""
+    """For a pop or GETDEL, the client's node. It must receive the data before the removal is stored."""
     is_requeue: bool = False
     """True if the put returns items that a pop could not deliver. The client's node then creates their versions itself,
     so that a failure of another node cannot lose them."""
     lock_token: Count = 0
-    """The token of a move's lock (`node.leases.move_locks`). The coordinator refuses `changes` if that lock has
-    expired."""
+    """The token of a key's lock (`node.leases.move_locks`). The write is refused if that lock has expired."""
 
 
 class ForwardPut(ForwardPlainPut, frozen=True, tag=6):

@@ -1,12 +1,16 @@
-"""The router: the entry for every get and put, from clients or from peers. It chooses one of three paths.
+"""The entry point for every get, put and change of a TTL, from clients or peers. It chooses one of three paths.
 
 | path | serves | module |
 |---|---|---|
 | plain | whole values in always-writable buckets, and all gets there | `node.plain.path` |
 | merging | writes of counters and collections in always-writable buckets | `node.crdt.path` |
-| consensus | everything in `conflicts=none` buckets | `node.consensus.path` |
+| consensus | everything in `conflicts=none` buckets (`bucket.serialised`) | `node.consensus.path` |
 
-Each path extends the paper's coordinator, `dynamo.quorum.coordinator`.
+Each path extends the paper's coordinator, `dynamo.quorum.coordinator`. A change of a TTL becomes a put under
+`conflicts=none`, and otherwise runs in `node.expiry.operation`.
+
+Deleting or replacing a bucket starts a new *bucket epoch*, whose keys are stored under another name. If the cluster has
+any, the router first directs the request to the bucket's live epoch (`node.buckets.live_buckets`).
 """
 
 from __future__ import annotations
@@ -123,7 +127,7 @@ class Router(NodeContext):
         return (self.consensus if bucket.serialised else self._plain).new_get(bucket, placement, key, r, timeout_ms)
 
     def _serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
-        """The bucket's kind may have changed while the requests waited, so the path is chosen again."""
+        """Serve a key's queued requests. The path is chosen again, because `conflicts` may have changed since."""
         if self.view.bucket_of(key).serialised:
             self.consensus.serve_queued(key, requests, done)
         else:

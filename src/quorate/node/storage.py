@@ -35,7 +35,7 @@ from quorate.node.versions.new_versions import NodeVersions
 
 
 class NodeStorage(Storage):
-    """Opens every store of a node. They share one commit queue, so a record and what belongs to it land together."""
+    """Opens all stores of a node. They share one commit queue, so a record and its metadata commit atomically."""
 
     def __init__(
         self,
@@ -89,7 +89,7 @@ class NodeStorage(Storage):
         return bucket.synced or (bucket.serialised and self.registers.syncs_copy(body))
 
     def note_deduplication_entries(self, key: bytes, new: Record) -> None:
-        """Store the deduplication entries of a local write. Call this before `new` is written under `key`."""
+        """Store which retried writes `new` replaces (`node.retries.deduplication`). Call it before writing `new`."""
         if has_list(new.siblings):
             try:
                 old = self.records.previous(key)[0]

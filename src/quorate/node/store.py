@@ -75,7 +75,7 @@ class ExpiryRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
-    """What readers see of `record`. `name` is the key's hash, and `shows` adds `Context.shown` to the context."""
+    """The get result for `record`. `name` is the key's hash. `shows` lists the siblings' actors in the context."""
     if record is None:
         return GetResult(Context({}, 0, name), [])
     if not record.elements:
@@ -107,8 +107,7 @@ def context_with_totals(record: Record, name: int, shows: bool) -> Context:
 
 
 def written_context(record: Record | None, name: int) -> Context:
-    """The context after a write of elements. Only a counter's needs totals, because clients get none for a
-    collection."""
+    """The context after a counter or collection write. Only a counter's has totals; clients get no other."""
     if record is None:
         return context_of(record, name)
     is_counter = bool(record.elements) and record.elements[-1].name <= COUNTER
@@ -116,7 +115,7 @@ def written_context(record: Record | None, name: int) -> Context:
 
 
 def put_context(record: Record, seen: VersionVector, own: Sibling | None, name: int) -> Context:
-    """The context after a put, including the observed resets that it covers."""
+    """The context after a put, including the counter resets that the next put must keep (`node.crdt.sums`)."""
     context = context_after(record, seen, own, name)
     return replace(context, marks=context_resets_in(record.elements)) if record.elements else context
 
@@ -170,11 +169,11 @@ class KeysRequest(msgspec.Struct, frozen=True):
     values: bool = False
     """True to read the keys' values too."""
     segment: tuple[int, int] = (0, 1)
-    """(i, n): only the i-th of n disjoint parts of a listing without a tag. A part has whole partitions, or none."""
+    """(i, n): list only part i of n disjoint parts, each made of whole partitions. For prefixes without a tag."""
     after: bytes = b""
     """If there is no cursor, begin after this key. It must have a tag, but need not exist."""
     among: tuple[bytes, ...] = ()
-    """With `ALL_BUCKETS`, list only these buckets, or prefixes with a `*`. The replicas of others may then be down."""
+    """With `ALL_BUCKETS`, list only these buckets (`name*` is a prefix). Other buckets' replicas may be down."""
     deleted: bool = False
     """In a `conflicts=none` bucket and without `values`, also list deleted keys whose tombstones still exist."""
 
@@ -192,8 +191,7 @@ MembershipChangeKind = Literal["join", "leave", "replace", "weight", "relocate",
 
 
 class Remedy(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The operator's choice if removing lost members could leave transactions half-applied. Without one, it is
-    refused."""
+    """What to do if removing lost members could leave transactions half-applied. By default, it is refused."""
 
     delete_buckets: tuple[str, ...] = ()
     """Delete all keys of these buckets in the same step."""
@@ -219,8 +217,7 @@ class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     node: str = ""
     """The candidate that joins, or the member that leaves, is replaced, or gets another weight, host or zone."""
     region: str | None = None
-    """For `join` and `leave`, selects all nodes of this region instead of `node`. For `rename`, the region to
-    rename."""
+    """For `join` and `leave`, all nodes of this region instead of `node`. For `rename`, the old name."""
     by: str = ""
     """For `replace`, the candidate that takes the member's place. For `rename`, the new name."""
     weight: int = 0
@@ -233,10 +230,9 @@ class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     even_if_running: bool = False
     """With `stopped`, continue even if the member answers."""
     remedy: Remedy = NO_REMEDY
-    """It applies only with `stopped`."""
+    """How to treat half-applied transactions. It applies only with `stopped`."""
 
     def check(self) -> None:
-        """Raise `CallerError` if the fields contradict each other."""
         if self.remedy != NO_REMEDY and not (self.stopped and self.kind in ("leave", "replace")):
             raise CallerError("--delete-bucket and --accept-partial-transactions need --stopped")
         if self.region is None and self.kind != "rename":
@@ -256,7 +252,7 @@ BucketEpochStep = Literal["stage", "swap", "cancel", "rollback", "prune"]
 
 
 class Admin(msgspec.Struct, frozen=True):
-    """The answer of a command for people and tools: a JSON-able document, of the types in `node.reports.documents`."""
+    """The reply to an admin command: a JSON document of one of the types in `node.reports.documents`."""
 
     document: dict[str, Any]
 
@@ -266,22 +262,21 @@ RestoredRecord = tuple[bytes, bytes, bytes]
 
 
 class MovedCopy(Protocol):
-    """The copy that a move writes, if other regions must have it before the source is removed."""
+    """The target key of a move such as RENAME, which other regions must store before the source is removed."""
 
     w: int
-    """How many replicas, not fallbacks, must acknowledge the copy. It is 0 for a register."""
+    """How many replicas, not fallbacks, must acknowledge the copy. It is 0 in a `conflicts=none` bucket."""
 
     def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
-        """Store the copy in those regions. After a failure, another call continues. 0 selects the default time
-        limit."""
+        """Store the copy in those regions; call again after a failure. A `timeout_ms` of 0 is the default."""
         ...
 
 
 class HistoryBounds(NamedTuple):
-    """What a read of a key can prove about the key's past."""
+    """The limits on what a read can prove about a key's earlier writes."""
 
     grace_ms: int
-    """A delete that is older than this may have left no trace."""
+    """A delete older than this may be undetectable, because its tombstone may have been purged."""
     skew_ms: int
     """The time of a write may be wrong by this much."""
     reaches_all_regions: bool
@@ -300,11 +295,11 @@ class KeyStore(Protocol):
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None: ...
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
-        """The pages of a key that this node has."""
+        """The pages of a large collection that this node stores (`node.pages`)."""
         ...
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
-        """Add the missing pages to their set, from other nodes."""
+        """Fetch the `missing` pages of a large collection from other nodes."""
         ...
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
@@ -313,7 +308,7 @@ class KeyStore(Protocol):
         ...
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
-        """The bounds by which `data.typed.typed_puts` judges a repeated write."""
+        """The limits that `data.typed.typed_puts` needs to decide whether a retried write has taken effect."""
         ...
 
     def transactions(self) -> Transactions:
@@ -321,8 +316,7 @@ class KeyStore(Protocol):
         ...
 
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
-        """A bucket's properties, or the cluster's defaults for an empty name. With `after`, those after the running
-        plan."""
+        """A bucket's properties; an empty name gives the defaults. `after`: once the running change has ended."""
         ...
 
     @property
@@ -331,7 +325,7 @@ class KeyStore(Protocol):
         ...
 
     def count(self, event: str) -> None:
-        """Count an event of an interface (a metric), such as a conflict that GET resolved by itself."""
+        """Increment the metric `event` for a front end, such as when GET resolves a conflict automatically."""
         ...
 
 
@@ -339,7 +333,7 @@ class ClusterAdmin(Protocol):
     """Inspects and changes the cluster: members, buckets, users, repair and restore."""
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        """Slot, partition, preference list, and what each replica holds right now."""
+        """Reply with the key's slot, partition and preference list, and with what each replica holds."""
         ...
 
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
@@ -365,8 +359,8 @@ class ClusterAdmin(Protocol):
         ...
 
     def begin_restore(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
-        """Prepare this node for the records of a backup whose nodes used epochs up to `known_epoch`. The document says
-        whether `bucket`, or (empty) the whole store, is `empty` here."""
+        """Prepare this node for a restore. `known_epoch` is the backup's highest actor epoch (`dynamo.versions.actor`).
+        The reply's `empty` says whether this node has no keys in `bucket`, or none at all if that name is empty."""
         ...
 
     def restore(
@@ -384,10 +378,10 @@ class ClusterAdmin(Protocol):
         ...
 
     def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
-        """Change properties of a bucket, or with an empty name the cluster's defaults.
+        """Change a bucket's properties, or the cluster's defaults if the name is empty.
 
-        Replies when the change is in force at all members in reach, or after a moment if data has to move first. The
-        document: bucket, every property as it is now, and, if the change is still under way, becomes: {n, r, w}.
+        Replies when all reachable members use the change, or sooner if data has to move first. The reply has `bucket`,
+        all current properties and, while the change is under way, `becomes`: {n, r, w}.
         """
         ...
 
@@ -396,17 +390,16 @@ class ClusterAdmin(Protocol):
         ...
 
     def count_keys(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
-        """Count the live keys exactly. Replies with None if single replicas cannot tell now, so that a listing is
-        needed."""
+        """Count the live keys exactly. Replies with None if the caller must list the keys to count them."""
         ...
 
     def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None]) -> None:
-        """As `delete_buckets`, for clients. It needs every member, so that no later write is lost, and keeps the
-        previous and the staged bucket epoch. Unless it fails with `unknown`, a failure has done nothing."""
+        """`delete_buckets` for clients. It needs every member, so that no later write is lost. Data that is staged or
+        kept for a rollback stays. Only a failure with `unknown` may have deleted anything."""
         ...
 
     def bucket_epoch(self, bucket: bytes) -> int:
-        """The id of the bucket's live epoch. It changes when the bucket is deleted or replaced."""
+        """The id under which the bucket's keys are stored. It changes when the bucket is deleted or replaced."""
         ...
 
     def delete_buckets(
@@ -416,10 +409,11 @@ class ClusterAdmin(Protocol):
         if_live: int | None = None,
         force: bool = False,
     ) -> None:
-        """Delete all keys of these buckets with one decision of a majority; `ALL_BUCKETS` names all. Their properties
-        stay, and so do read-only buckets. Fails with `caller` if it names one of these, or if
-        `bucket_epoch` is not `if_live`. Without `force`, it fails with `unavailable` if the members out of reach
-        could acknowledge a write."""
+        """Delete all keys of these buckets, or of `ALL_BUCKETS`, in one majority decision. Properties stay.
+
+        Read-only buckets are kept. Fails with `caller` if one is named, or if `bucket_epoch` is not `if_live`. Without
+        `force`, fails with `unavailable` if the unreachable members could acknowledge a write.
+        """
         ...
 
     def change_bucket_epoch(
@@ -441,23 +435,21 @@ class ClusterAdmin(Protocol):
     def set_user(
         self, name: str, change: UserChange, password: PasswordHash | None, reply: Callable[[Admin | Failure], None]
     ) -> None:
-        """Add a user, or change one: rights, and with a `password` one more that is valid. Replies with all users
-        (`node.users.users.users_document`) when the change is in force at all members in reach."""
+        """Add a user, or change a user's rights. A `password` is added to the valid ones. Replies with all users
+        (`node.users.users.users_document`) when all reachable members use the change."""
         ...
 
     def delete_user(self, name: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Replies as `set_user`."""
+        """Delete a user. Replies like `set_user`."""
         ...
 
     def plan(self, change: MembershipChange, reply: Callable[[Admin | Failure], None]) -> None:
-        """What `change` would do, without doing it: a `PlanDocument`."""
+        """Reply with a `PlanDocument` that shows what `change` would do. It changes nothing."""
         ...
 
     def commit(self, change: MembershipChange, plan_id: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Begin the plan that `plan` gave for `change`; replies with the document of `transfers` when that is decided.
-
-        Fails with `caller` if the plan does not hold any more, since the ring has changed: plan again.
-        """
+        """Start the plan `plan_id` for `change`, and reply like `transfers` once the members have agreed on it. Fails
+        with `caller` if the ring has changed since `plan`."""
         ...
 
     def abort(self, reply: Callable[[Admin | Failure], None]) -> None:
@@ -486,7 +478,7 @@ class ClusterAdmin(Protocol):
         ...
 
     def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """The change of membership that is under way: a `TransfersDocument`."""
+        """Reply with a `TransfersDocument`, which shows the progress of the running membership change."""
         ...
 
     def members(self, reply: Callable[[Admin | Failure], None]) -> None:
@@ -494,23 +486,21 @@ class ClusterAdmin(Protocol):
         ...
 
     def rotate_secret(self, step: RotationStep, reply: Callable[[Admin | Failure], None]) -> None:
-        """Take one step of a change of the cluster's secret; one that was taken before does nothing. The document:
-        `ring_version`, whether the change is under way (`rotating`), and then which members do not accept the new
-        secret yet (`missing`), and whether a removed node may still have writes to hand over (`owes`).
+        """Take one step in rotating the cluster's secret. Repeating a step has no effect.
 
-        `finish` fails with `caller` as long as there are any of these, `finish now` cuts them off.
+        The reply has `ring_version`, `rotating`, the members that lack the new secret (`missing`), and whether a
+        removed node may still have writes to hand over (`owes`). Either makes `finish` fail with `caller`, whereas
+        `finish now` cuts those nodes off.
         """
         ...
 
     def feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """The cluster's `feature_level`, and by member the highest that is `supported` (null: it did not answer)."""
+        """Reply with the cluster's `feature_level`, and each member's highest `supported` (null: no answer)."""
         ...
 
     def raise_feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Raise the feature level to the highest that all members support; the document is that of `feature_level`.
-
-        Fails with `unavailable` if a member does not answer, and with `caller` if one supports no higher level.
-        """
+        """Raise the feature level to the highest that all members support, and reply like `feature_level`. Fails with
+        `unavailable` if a member does not answer, and with `caller` if one supports no higher level."""
         ...
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
@@ -532,7 +522,7 @@ class ClusterAdmin(Protocol):
         ...
 
     def level(self) -> int:
-        """The feature level in this node's ring."""
+        """The cluster's feature level, according to this node's ring."""
         ...
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
@@ -551,7 +541,7 @@ class Indexes(Protocol):
     def declared(self, bucket: bytes) -> tuple[Index, ...]: ...
 
     def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
-        """A page of the replicas' entries. Fails with `unavailable` while the index is being built."""
+        """Read a page of index entries from the replicas. Fails with `unavailable` while the index is being built."""
         ...
 
     def feeds(self) -> list[bytes]:
@@ -559,7 +549,7 @@ class Indexes(Protocol):
         ...
 
     def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
-        """By member, its entries after the cursor. Fails with `caller` if the cursor is too old."""
+        """Read each member's change feed after the cursor. Fails with `caller` if the cursor is too old."""
         ...
 
     def change(self, change: IndexChange, reply: Callable[[IndexesDocument | Failure], None]) -> None:

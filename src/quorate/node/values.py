@@ -1,4 +1,4 @@
-"""The full value interface (`dynamo.versions.values`): collections, pages, and the detection of retried writes."""
+"""Extends how records are decoded and merged (`dynamo.versions.values`) to collections and retried writes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,8 @@ class NodeValues(Values):
     def conflict(
         self, key: bytes, mine: Record, body: bytes, theirs: Record, merged: Record, flags: int, last_write_wins: bool
     ) -> object | None:
-        """A `Told`, or a `PagedConflict` if the reply needs a pass over pages."""
+        """The versions that the writer of `theirs` had missed (`node.plain.second_round`), or None. The result is a
+        `PagedConflict` if finding them needs a scan of a large collection."""
         known_before = self._arrivals.known_before(key, theirs) if mine.elements else None
         found = told(flags, theirs, merged, body, last_write_wins, mine, known_before)
         return None if found is None else conflict_if_paged(key, merged, flags, found)

@@ -41,7 +41,7 @@ class Arrivals:
         """For a storage key and a put's dot, the key's clock before that put arrived."""
         self._older_clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         self.raced: OrderedDict[bytes, None] = OrderedDict()
-        """The keys in which a put has met other writes, so its second round may follow (`node.crdt.open_puts`)."""
+        """The keys in which a put has raced with other writes, and may yet replace them (`node.crdt.open_puts`)."""
         self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
         """True while this node bootstraps the key, because older elements may then arrive after a put."""
 

@@ -1,4 +1,7 @@
-"""The operations that a write can request on the elements of a key. `node.crdt.writes` applies them."""
+"""The operations that a write can request on a key's *elements*: its fields, members or counter (`node.crdt.elements`).
+
+An *outcome* is an operation's result. A *move* is a command such as RENAME or SMOVE. See also `node.crdt.writes`.
+"""
 
 from __future__ import annotations
 
@@ -43,8 +46,7 @@ WITHDRAW: Final = 6
 increments stay, and so does a different value. The outcome is 1 if anything was removed, else 0. An equal value that
 was written later is removed too, so callers prefer `REMOVE_SEEN`."""
 REMOVE_SEEN: Final = 7
-"""Remove exactly the versions and increments that `value` names (`node.crdt.seen`). The outcome is 1 if anything was
-removed, else 0."""
+"""Remove exactly the versions in `value` (`node.crdt.seen`). The outcome is 1 if any was removed, else 0."""
 LOCK_SOURCE: Final = 8
 """Lock the key in order to move a value out of it (`node.leases.move_locks`). `value` is the move's token."""
 LOCK_TARGET: Final = 9
@@ -57,15 +59,13 @@ for an empty collection. This change follows a `CLEAR`, and only a TTL may follo
 PATCH: Final = 12
 """Overwrite a part of the string with `value`, or append it (see `patch`). The outcome is the new length."""
 KEEP_EXPIRY: Final = 13
-"""Keep the TTL that the key had before the request (`node.expiry.kept_expiry`). It is the last change of a request that
-writes a string."""
+"""Keep the key's earlier TTL (`node.expiry.kept_expiry`). It is the last change of a request that writes a string."""
 SWAP_EXPIRY: Final = 14
 """Set the key's expiry. The outcome is the previous expiry, or 0 if there was none."""
 GET_AND_EXPIRE: Final = 15
 """Set the expiry of a string or counter. The outcome is its value."""
 RESCORE: Final = 16
-"""Assign a score that is computed from the current one (`node.crdt.rescoring`). The outcome is `CHANGED` or
-`UNCHANGED`."""
+"""Assign a score computed from the current one (`node.crdt.rescoring`). The outcome is `CHANGED` or `UNCHANGED`."""
 
 UNCHANGED: Final = 0
 CHANGED: Final = 1
@@ -103,22 +103,21 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One version of a member or string, or a range of increments in one counter shard (`node.crdt.sums`)."""
+    """One version of a member or string, or a range of increments in one actor's *shard* of a counter."""
 
     name: ElementName
     source: Hash
     """The actor that wrote the version. For a string that was put, its `name_of_put`."""
     begin: Count
     end: Count
-    """The range covers the source's events after `begin`, up to and including `end`."""
+    """The range covers the counters of `source` after `begin`, up to and including `end`."""
     before: Amount = 0
     after: Amount = 0
     """The shard's totals at `begin` and at `end`. A numeric string goes from 0 to its number."""
     shard: tuple[Count, Count] | None = None
-    """For increments, the counter that began their shard and the HLC time of the last one."""
+    """For increments: the actor's counter when the shard began, and the HLC time of the last increment."""
     is_handed_out: bool = True
-    """False if the version is removed but not returned: it was hidden, or an earlier request of the same write got
-    it."""
+    """False if the version is removed without being returned: it was hidden, or an earlier request got it."""
 
 
 DELETE: Final = (Change(CLEAR, b""),)
@@ -133,7 +132,7 @@ NOT_CONTINUED: Final = (
     "may hold only some of its members; import the whole collection again to replace it"
 )
 NO_RESETS: Final = Code.NO_OBSERVED_RESETS.value
-"""The error of a `REMOVE_SEEN` on a key that cannot store observed resets."""
+"""The error of a `REMOVE_SEEN` in a `conflicts=none` bucket, which cannot reset part of a counter."""
 KEEP: Final = Change(KEEP_EXPIRY, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 
@@ -175,10 +174,8 @@ def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
 
 
 def only_if_continued(kind: bytes, time: int) -> Change:
-    """A guard that refuses the request unless the collection that the key held at the HLC `time` still exists.
-
-    It changes nothing, but acquires the key's lease and waits for a move.
-    """
+    """A guard for a multi-part import: refuse the request unless the collection from the HLC `time` still exists. It
+    changes nothing, but acquires the key's lease and waits for a move."""
     return Change(REMOVE, kind, time.to_bytes(8, "big"), IF_ABSENT)
 
 
@@ -207,7 +204,7 @@ def writes_stream(changes: tuple[Change, ...]) -> bool:
 
 
 def is_long(changes: tuple[Change, ...]) -> bool:
-    """True if there are so many changes that they are applied incrementally (`node.pages.long_writes`)."""
+    """True if there are so many changes that they are applied in steps (`node.pages.long_writes`)."""
     return len(changes) > CHANGES_PER_STEP_MAX
 
 

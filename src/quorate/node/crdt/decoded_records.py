@@ -17,8 +17,7 @@ from quorate.node.pages.layout import is_paged
 LARGE_BYTES: Final = 256
 """The encoded size from which a record is cached."""
 KEPT_BYTES_MAX: Final = 4 * MIB
-"""The most encoded bytes in the cache, unless a single record is larger. Decoded records take about seven times as
-much."""
+"""The most encoded bytes in the cache, unless one record is larger. Decoded, they take about 7 times as much."""
 
 Version = tuple[bytes, Record]
 """A record, encoded and decoded."""
@@ -27,8 +26,6 @@ Versions = tuple[Version, ...]
 
 
 class DecodedRecords:
-    """A cache of decoded records by storage key."""
-
     __slots__ = ("_bytes", "_old", "_young")
 
     def __init__(self) -> None:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 _PROBE_BYTES: Final = 48
-"""This many equal bytes identify the same position in both records. Neighbouring elements have fewer in common."""
+"""The length of a *probe*: old bytes that are searched for in the new record. Different elements share fewer."""
 _BLOCK_BYTES: Final = 32
 """Shorter ranges are compared byte by byte, which is cheaper than slicing them."""
 _FORWARDS: Final = 1

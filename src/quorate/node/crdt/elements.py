@@ -32,23 +32,21 @@ LATEST: Final = b""
 """The name of the element that every write assigns, which sorts first. It records the time of the write, even of a
 removal, and the TTL that the write saw (`node.expiry.key_epochs`)."""
 OBSERVED_RESET: Final = b" "
-"""The name prefix of elements that hold observed resets (`node.crdt.sums`). They sort after `LATEST`."""
+"""The name prefix of elements that record how much of a counter was reset (`node.crdt.sums`). They follow `LATEST`."""
 EXPIRY: Final = b"!"
 """The name of the element that holds a TTL set by a command. All values sort after it."""
 COUNTER: Final = b"c"
 """The name of the element that holds the increments of a string."""
 HASH: Final = b"h"
 HYPERLOGLOG: Final = b"l"
-"""The name of a HyperLogLog's element. Readers take each register's maximum over its versions. A log may follow the
-registers (`node.crdt.sketches`)."""
+"""The name of a HyperLogLog's element. Readers take each register's maximum over its versions (`sketches`)."""
 LIST: Final = b"p"
 """The name prefix of list items, followed by their position. Lists exist only in `conflicts=none` buckets."""
 LIST_MIDDLE: Final = 1 << 63
 """The position of a new list's first item. Positions take 8 bytes, and the list grows in both directions."""
 SET: Final = b"s"
 STREAM: Final = b"x"
-"""The name prefix of a stream's elements (`data.types.streams.stored`). Streams exist only in `conflicts=none`
-buckets."""
+"""The name prefix of a stream's elements (`data.types.streams.stored`), in `conflicts=none` buckets only."""
 SORTED_SET: Final = b"z"
 COLLECTIONS: Final = (HASH, HYPERLOGLOG, LIST, SET, STREAM, SORTED_SET)
 TYPE_NAMES: Final = {
@@ -117,8 +115,7 @@ def amounts_in(elements: Sequence[Element]) -> list[int | float]:
 
 
 def index_of_name(elements: Elements, name: bytes) -> int:
-    """The index at which the first element with this name is, or would be. Compiled, this loop is faster than `bisect`
-    with a key."""
+    """The index at which the first element `name` is, or would be. Compiled, this is faster than `bisect`."""
     low, high = 0, len(elements)
     while low < high:
         middle = (low + high) >> 1
@@ -191,8 +188,7 @@ def _greater_bytes(one: bytes, other: bytes) -> bytes:
 
 
 def text_with(base: bytes | None, sums: Sequence[int | float]) -> bytes:
-    """The number in `base` (0 if it is None) plus all `sums`, as text. If `base` is not a number, it is returned as
-    is."""
+    """The number in `base` (None: 0) plus all `sums`, as text. A non-numeric `base` is returned unchanged."""
     number = 0 if base is None else number_of(base)
     if number is None:
         assert base is not None
@@ -301,8 +297,7 @@ def values(elements: Elements) -> list[tuple[bytes, ElementValue]]:
 
 
 def assigned_again(elements: Elements) -> Iterator[tuple[bytes, ElementValue]]:
-    """The name and value to assign for each element when it is copied to another key. Values include their
-    increments."""
+    """The name and value, including increments, to assign for each element when it is copied to another key."""
     for name, group in groupby(elements, _name):
         value = value_of(list(group))
         yield name, score_of(value) if isinstance(value, float) else value

@@ -1,8 +1,8 @@
-"""Builds the record after a write of elements: its values, TTL and observed resets, and the expired values that stay.
+"""Builds the record after an *event*: one write of a counter or collection, whose commands `node.crdt.writes` applies.
 
-`node.crdt.writes` applies the commands, and this module reads the old record and assembles the new one. It contains the
-differences between always-writable and `conflicts=none` buckets. `node.expiry.key_epochs` explains why expired values
-stay.
+An *epoch* is one life of the key, from creation to expiry. Expired epochs may stay, separated by *boundaries*, because
+another node may have extended their TTL (`node.expiry.key_epochs`). A *shard* is one actor's part of a counter, and an
+*observed reset* records how much of it was removed (`node.crdt.sums`). A *read-and-reset* is a GETSET of a counter.
 """
 
 from __future__ import annotations
@@ -54,8 +54,7 @@ from quorate.storage.element_types import Element, Elements, Expiry, ObservedRes
 
 NOTHING_KEPT: Final = KeptExpiry()
 PILED_UP_MAX: Final = 128
-"""The number of elements from older epochs above which an epoch that only one side of a partition knows is kept only
-briefly."""
+"""With more elements than this in older epochs, an epoch that began during a partition is kept only briefly."""
 
 _time: Final = attrgetter("time")
 
@@ -71,13 +70,12 @@ class ElementEvent:
         self.time = time
         self.now_ms = now_ms
         self.merges = not rules.linear
-        """True if concurrent writes are possible, so the record must keep shards, observed resets and expired
-        epochs."""
+        """True unless the bucket has `conflicts=none`. Merges need shards, observed resets and expired epochs."""
         self.found = found = self._current_epoch()
         self.resets: dict[Shard, ObservedReset] = (
             effective_resets(record.elements, found.since) if found.elements else {}
         )
-        if rules.linear and self.resets:  # These resets predate the conversion of the bucket.
+        if rules.linear and self.resets:  # These resets are from before the bucket had `conflicts=none`.
             found.elements, self.resets = for_register(found.elements, self.resets), {}
         self.since = found.since
         self.expiry_ms = found.expiry_ms
@@ -88,7 +86,7 @@ class ElementEvent:
         self.kept: KeptExpiry = NOTHING_KEPT
         """The TTL that the new string inherits from the value that it replaces."""
         self.restarts_ttl = True
-        """False if the event only withdraws a write that should have been refused."""
+        """False if the event only undoes a write that should have been refused. The bucket's `ttl` then runs on."""
         self.reset_names: set[bytes] = set()
         """The names of the elements that the event has assigned or removed."""
         self.new_resets: list[ObservedReset] = []
@@ -96,12 +94,11 @@ class ElementEvent:
         self.removed_strings: set[Dot] = set()
         self._removed_copies: set[tuple[bytes, Actor, int]] = set()
         self.taken: list[int] = []
-        """The puts whose values the event returns to a client, or edits (`name_of_put`)."""
+        """The ids of the puts whose values the event returns or edits. Listing them hides their retries."""
         self.cleared = False
         """True if the event has removed the key's whole value."""
         self.may_spare = self.merges
-        """False after a delete or a replacement, because a patch that follows must not keep the strings that they
-        removed."""
+        """True if expired strings may stay. False after a delete or replacement, which a patch must not undo."""
         self.spared: list[Sibling] = []
         """The expired strings that stay beside a patched or copied string."""
         self.keeps_from = 0
@@ -116,8 +113,7 @@ class ElementEvent:
         found = key_epoch_of(record, self.now_ms)
         if found.since or not found.lives:
             return found
-        # The key has plain strings, or elements in the old format (`compat.elements`). The live ones get one common
-        # TTL.
+        # The key has plain strings, or old-format elements (`compat.elements`). The live ones get one common TTL.
         if found.elements and has_key_epochs(record.elements):
             return found
         heads = expiry_elements(record.elements) if found.elements else ()
@@ -148,22 +144,20 @@ class ElementEvent:
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
     def remove_copies(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
-        """Remove the copies of `elements` that `_copies_for_replaced` left in an expired epoch. Returns their sort
-        keys."""
+        """Remove the copies of `elements` that `_copies_for_replaced` made, and return their sort keys."""
         places = [(element.name, element.actor, element.counter + 2) for element in elements]
         if self.found.expired:
             self._removed_copies.update(places)
         return places
 
     def note_edit_of(self, strings: list[Sibling]) -> None:
-        """Record that the event edits `strings`, so that a second round or retry of their puts, or of an earlier
-        delete, cannot undo the edit."""
+        """Record that the event edits `strings`, so that a late retry of an earlier put or delete cannot undo it."""
         read = strings + [one for one in self._record.siblings if one.kind == TOMBSTONE]
         self.taken += unfinished_puts(read, self.now_ms, self._rules.last_write_wins)
 
     def spare_strings(self, new_bytes: int) -> None:
-        """Choose the expired strings that stay beside a patch or copy of `new_bytes`. Raises `CallerError` if they
-        leave no room for it."""
+        """Choose the expired strings that stay beside a string of `new_bytes`. Raises `CallerError` if too many
+        must."""
         record, now_ms, rules = self._record, self.now_ms, self._rules
         expired = spared_strings(record, now_ms, rules) if self.may_spare else []
         self.spared = [one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor]
@@ -237,8 +231,7 @@ class ElementEvent:
         return (self.element(LATEST, Expiry(self.since, self.time >> LOGICAL_BITS)),)
 
     def expired_strings(self) -> list[Sibling]:
-        """The expired strings that stay even if the event removes all live values: another node may have extended their
-        TTL."""
+        """The expired strings that stay even if no live value does, because another node may have extended them."""
         if self.cleared or not self.merges:
             return []
         after_ms = 0 if self._rules.apart_since_ms else max(0, self.now_ms - EXPIRED_KEPT_MS)
@@ -268,8 +261,8 @@ class ElementEvent:
         return with_needed_retries(new, self.now_ms, self._rules)
 
     def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
-        """Record the taken puts in a sibling, because elements cannot list them. A live value lists them if there is
-        one, since a new tombstone could win over it."""
+        """List the ids in `taken` in a sibling, since elements cannot hold them. Prefer a live value, because a new
+        tombstone could win over it."""
         shown = without_losers(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
@@ -280,11 +273,11 @@ class ElementEvent:
         return bool(self.taken) and self.merges
 
     def _clears_names(self) -> bool:
-        """True if the event removes siblings that list ended puts. A new sibling must then inherit that list."""
+        """True if the event removes siblings that list replaced puts in `ended`. A new sibling must inherit that."""
         return self.cleared and self.merges and any(one.ended for one in self._record.siblings)
 
     def _keeps_from(self) -> int:
-        """The HLC time from which on expired values stay in the record."""
+        """The HLC time of the oldest write whose expired values stay in the record."""
         found = self.found
         if self.cleared or not self.merges:
             return self.time
@@ -294,8 +287,7 @@ class ElementEvent:
         return 0 if found.since and (self._rules.apart_since_ms or is_young) else self.time
 
     def _last_old_boundary(self) -> int:
-        """The HLC time before which epochs have waited long enough for a late extension of their TTL, or 0 if none
-        has."""
+        """The HLC time before which epochs are too old for an extension of their TTL to arrive, or 0."""
         previous, old_before = self.found.previous, (self.now_ms - SUPERSEDED_KEPT_MS) << LOGICAL_BITS
         if previous < old_before:
             return previous
@@ -316,21 +308,18 @@ class ElementEvent:
         return found
 
     def _interval_of(self, time: int) -> int:
-        """The number of the interval that contains the HLC `time`. A key keeps at most one boundary in each
-        interval."""
+        """The number of the time slot that contains the HLC `time`. A key keeps at most one boundary per slot."""
         return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self._rules.under_way_ms
 
     def _has_piled_up(self) -> bool:
-        """True if an epoch that an unreachable replica cannot know has ended, and the record has too many older
-        elements."""
+        """True if an epoch has begun and ended during a partition, and older epochs have too many elements."""
         found = self.found
         if found.lives or not 0 < self._rules.apart_since_ms <= found.previous >> LOGICAL_BITS:
             return False
         return len([element for element in found.expired if element.time < found.previous]) > PILED_UP_MAX
 
     def _gap(self) -> tuple[int, int]:
-        """The range of HLC times whose epochs are dropped. Earlier epochs stay for replicas that were cut off, and
-        later ones for the others."""
+        """The HLC range of the epochs to drop. Cut-off replicas may extend earlier ones, and the others later ones."""
         if not self._has_piled_up():
             return 0, 0
         end = self._last_old_boundary()
@@ -365,12 +354,8 @@ class ElementEvent:
         return tuple([element for element in kept if not begin <= element.time < end] if end else kept)
 
     def _copies_for_replaced(self, elements: Elements, keeps_from: int) -> Elements:
-        """Copy the newly assigned values into the expired epoch whose elements they replace, with those elements'
-        times.
-
-        That epoch may stay for an unreachable replica while the current one is dropped (`_gap`), and must not lack
-        these members then.
-        """
+        """Copy newly assigned values into the expired epoch whose elements they replace, with those elements' times.
+        That epoch may outlast the current one (`_gap`), and must not lack these members then."""
         copies = []
         for name in sorted(self.reset_names):
             times = [element.time for element in elements_of(self.found.expired, name) if element.time >= keeps_from]
@@ -398,7 +383,7 @@ class ElementEvent:
                 siblings.append(self._with_expiry(one))
             elif one.kind == TOMBSTONE or (in_epochs and keeps_from <= one.time < self.since):
                 siblings.append(one)
-        # Losers stay only with their winners.
+        # Siblings that lost under last-write-wins stay only if all winners do (`node.versions.losers`).
         if len(standing) < len(record.siblings) and len(siblings) == len(standing):
             return sorted(siblings + [one for one in record.siblings if is_loser(one)], key=lambda one: one.dot)
         return siblings
@@ -413,8 +398,7 @@ class ElementEvent:
         return string
 
     def _own_expiry(self, lives: bool, keeps_from: int) -> list[Element]:
-        """The `EXPIRY` elements of the new record. That of the last expired epoch stays, for writers that have not seen
-        it."""
+        """The new record's `EXPIRY` elements. The last expired epoch's stays, for writers that have not seen it."""
         kept: list[Element] = []
         ended: Element | None = None
         if not self.cleared and has_names(self._record.elements):

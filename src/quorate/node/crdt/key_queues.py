@@ -1,7 +1,6 @@
-"""Serialises the writes of each key at its coordinator, for elements and for registers.
+"""Serialises a key's writes at its coordinator, for counters, collections and `conflicts=none` buckets.
 
-At most one operation runs for a key. Requests that arrive in the meantime wait, and the next operation serves them
-together.
+At most one operation runs for a key. Requests that arrive during it wait, and the next one serves them together.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from quorate.node.leases.lease_table import takes_data
 from quorate.node.requests import PutRequest
 
 _PATCHES_MAX: Final = 32
-"""The most patches in one operation. Each copies the whole string while it holds the event loop."""
+"""The most APPENDs and SETRANGEs in one operation. Each copies the whole string, and blocks the event loop."""
 _BUSY: Final = "too many writes of this key are waiting for each other"
 _TOO_LATE: Final = "other writes of this key took up all the time"
 _SLOW: Final = "the write was begun, and was not acknowledged in time, so it may or may not last"
@@ -51,7 +50,7 @@ class WaitingRequest:
         self.outcome: Any = ()
         self.begun = False
         self.has_first_region_lease = False
-        """True if this node holds the key's lease in the first region until the request is answered."""
+        """True if this node holds the key's cross-region lease for this request (`node.leases.first_region`)."""
         self._answered = False
         self._id = 0
 
@@ -63,8 +62,7 @@ class WaitingRequest:
         self._id = self._parts.peers.requests.open(self, timeout_ms)
 
     def hold(self) -> None:
-        """Keep the request, which has written nothing, waiting outside the queue: for `KeyQueues.resume`, or for a
-        lease in the first region."""
+        """Mark the request as not begun, and start its timer, so that it can wait outside the queue."""
         self.begun = False
         if not self._id:
             self.wait(max(1, int(self.ends_ms - self._parts.ports.clock.monotonic_ms())))
@@ -131,7 +129,7 @@ class KeyQueues:
             reply(self._parts.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
 
     def resume(self, key: bytes, requests: list[WaitingRequest]) -> None:
-        """Put requests that were held at the front of the queue."""
+        """Put requests that have waited outside the queue (`WaitingRequest.hold`) at its front."""
         is_idle = key not in self.waiting
         self.waiting.setdefault(key, [])[:0] = requests
         if is_idle:
@@ -151,8 +149,7 @@ class KeyQueues:
         self._begin(key, waiting, self._next)
 
     def _end_overdue(self, waiting: list[WaitingRequest]) -> None:
-        """Fail the requests whose deadlines have passed. After a pause of this process, their timers may not have fired
-        yet."""
+        """Fail the requests whose deadlines have passed. After a process pause, their timers may be late."""
         if waiting:
             now_ms = self._parts.ports.clock.monotonic_ms()
             for one in [one for one in waiting if one.ends_ms < now_ms and not one.answered]:
@@ -160,13 +157,12 @@ class KeyQueues:
 
 
 def _together(waiting: list[WaitingRequest]) -> int:
-    """How many requests from the front of the queue one operation can serve. A long write or an adoption runs alone.
+    """How many requests from the front of the queue one operation can serve. A very large write runs alone.
 
-    A prepare or completion record names stored versions (`node.leases.takes`). So a GETDEL does not follow other writes
-    in its operation, and requests that resolve an in-doubt take run alone.
+    A GETDEL must report versions that are already stored (`node.leases.takes`), so it does not follow other writes in
+    its operation. For the same reason, requests that resolve a failed pop run alone.
 
-    A put of a whole collection ends its operation, so that the event's time identifies that collection
-    (`only_if_continued`).
+    A put of a whole collection comes last, so that the write's time identifies that collection (`only_if_continued`).
     """
     patches = count = 0
     has_others = False

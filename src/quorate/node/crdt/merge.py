@@ -27,8 +27,7 @@ _TREES: Final = (Paged, ResetTree)
 
 
 def sync_elements(left: Record, right: Record) -> Elements:
-    """The merged elements of both records. If the result equals the tuple of `left` or `right`, it is that same
-    object."""
+    """The merged elements of both records. If they equal those of `left` or `right`, that tuple is returned."""
     mine, theirs = left.elements, right.elements
     if mine == theirs:
         return mine
@@ -42,8 +41,7 @@ def sync_elements(left: Record, right: Record) -> Elements:
         if twin is not None:
             both = joined_twins(element, twin) or _rewritten_expiry(element, twin)
             if both is None:
-                # Only a store that was replaced with an old copy reuses a dot. Both replicas must pick the same
-                # version.
+                # Only a store restored from an old copy reuses a dot. Both replicas must pick the same version.
                 both = twin if repr(twin.value) > repr(element.value) else element
             if both != element:
                 lost.append(element)
@@ -58,8 +56,8 @@ def sync_elements(left: Record, right: Record) -> Elements:
 
 
 def _rewritten_expiry(element: Element, twin: Element) -> Element | None:
-    """Choose between two forms of one TTL element: the one that a bucket conversion has rewritten wins
-    (`node.buckets.conversion_rules`). Returns None for other elements."""
+    """Choose between two forms of one TTL element, or return None for other elements. The form written during a change
+    of `conflicts` wins (`node.buckets.conversion_rules`)."""
     one, other = element.value, twin.value
     if not isinstance(one, Expiry) or not isinstance(other, Expiry):
         return None
@@ -117,8 +115,7 @@ def place_of(element: Element) -> tuple[bytes, Actor, int]:
 
 
 def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
-    """The elements that the clock `seen` does not cover, and that its writer therefore does not replace. Observed
-    resets are left out."""
+    """The elements that the clock `seen` does not cover, except counter resets. Its writer leaves them."""
     if not elements:
         return elements
     return tuple(

@@ -58,8 +58,7 @@ class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
 
 
 class EarlyResult(PeerMessage, frozen=True, tag=74):
-    """The result of a forwarded write, valid if the receiver stores the record that follows
-    (`node.crdt.put`)."""
+    """The result of a forwarded write, valid once the receiver stores the record that follows (`node.crdt.put`)."""
 
     id: Count
     write_id: Count

@@ -1,9 +1,9 @@
-"""Writes elements without reading first, and corrects the write if its coordinator had missed another.
+"""Writes a counter or collection without reading first, and corrects the write if its coordinator had missed another.
 
 Increments, assignments and DEL have the same effect whatever the key holds, so they are sent immediately. A replica
-that knew more returns its previous record. The first event stays as it is. The coordinator computes the replies again,
-and writes a second event that replaces the missed values and corrects the TTL. That event skips members that another
-write has replaced or removed since.
+that knew more returns its previous record. The original write, or *first event*, stays. The coordinator computes the
+replies again, and writes a second event that replaces the missed values and corrects the TTL. That event skips members
+that another write has replaced or removed since.
 
 The reply to an assignment or DEL reveals whether it came first, and clocks cannot tell a missed write from a concurrent
 one. So only the key's first replica skips the read for these commands, and counts the other write as earlier. Other
@@ -58,12 +58,11 @@ _NEED_NO_READ: Final = (ADD, ASSIGN, RAISE)
 
 
 def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool) -> bool:
-    """True if `FirstEvent.complete` can correct these requests afterwards. They must all have the same action, so that
-    their order does not matter."""
+    """True if `FirstEvent.complete` can correct these requests later. All must have one action, so they commute."""
     action = requests[0][0].action
     if action != ADD and not at_first_replica:
         return False
-    if is_long(requests[0]):  # `complete` cannot work incrementally.
+    if is_long(requests[0]):  # `complete` cannot run in steps.
         return False
     if action not in _NEED_NO_READ:
         return all(changes == DELETE for changes in requests)
@@ -123,8 +122,7 @@ def _reveal(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
 
 
 class FirstEvent:
-    """A write that a second round can correct. It was applied to the record `built_on`, and produced the record
-    `sent`."""
+    """A write that may need correcting. It was applied to the record `built_on`, and produced `sent`."""
 
     def __init__(self, write: ElementWrite, built_on: Record, sent: Record, replies: list[Reply]) -> None:
         self.dot = write.dot
@@ -221,10 +219,8 @@ class FirstEvent:
         return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != key_epoch_of(self.sent, self.now_ms).expiry_ms
 
     def _correct_sketch(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], before: Elements) -> None:
-        """If a missed write had reset the sketch that the event added to, keep only the new items.
-
-        A sketch with a log needs no correction, because that write has stored an observed reset.
-        """
+        """If a missed write had reset the HyperLogLog that the event added to, keep only the new items. One with a log
+        needs no correction, because readers apply the reset themselves (`node.crdt.sketches`)."""
         name = requests[0][0].name
         if any(element.time == self.time and has_log(element) for element in elements_of(self.sent.elements, name)):
             return
@@ -237,12 +233,11 @@ class FirstEvent:
             second.correct(name, self.dot, greatest_bytes(added))
 
     def _without_event(self, record: Record) -> Record:
-        """`record` as it would be if the first event had not reached it by another route. The result is never
-        stored."""
+        """`record` as if the first event had not already reached it by another route. The result is never stored."""
         if not covers(record.clock, *self.dot):
             return record
         replaced, written = differences(self.built_on.elements, self.sent.elements)
-        places = {place_of(element) for element in written}  # A shard that has only gained a reset is in both lists.
+        places = {place_of(element) for element in written}  # A counter that has only gained a reset is in both lists.
         replaced = [element for element in replaced if place_of(element) not in places]
         elements = sorted([element for element in record.elements if element.dot != self.dot] + replaced, key=place_of)
         siblings = [one for one in record.siblings if one.dot != self.dot]
@@ -297,7 +292,7 @@ class FirstEvent:
         held: Sequence[Record],
         before: Record,
     ) -> tuple[Outcome, ...]:
-        """Choose between the `first` and the `informed` outcome of each change.
+        """Choose between each change's `first` outcome and the `informed` one, which accounts for missed writes.
 
         Two coordinators may add the same member or delete the same key, and each learn of the other. One must keep its
         first outcome, or no client is told that it made the change. This one keeps it if the others followed it.

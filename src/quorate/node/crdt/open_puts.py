@@ -1,9 +1,9 @@
-"""Lets a write of elements wait for the puts that it races with.
+"""Lets a write of a counter or collection (*elements*) wait for the puts that it races with.
 
-A put is *open* until its coordinator has replied. Its second round may reset elements (`node.plain.second_round`),
-and no record shows whether it will. A reply that is computed from an open put and the elements beside it may therefore
-fit no order of the commands. So the write reads the key from the put's coordinator, which answers when its puts of that
-key have ended. Puts never wait for this read, so there is no deadlock.
+A put is *open* until its coordinator has replied. Its second round may reset elements (`node.plain.second_round`), and
+no record shows whether it will. A reply that is computed from an open put and the elements beside it may therefore fit
+no order of the commands. So the write reads the key from the put's coordinator, which answers when its puts of that key
+have ended. Puts never wait for this read, so there is no deadlock.
 
 If that node is unreachable or slow, the write assumes that the put has ended, because the bucket must stay writable.
 
@@ -55,8 +55,7 @@ def _watched(callback: Callable[[Any], None], watcher: Callable[[], None]) -> _W
 
 
 def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | BatchedPut]:
-    """This node's puts of `key` that are in their first round. For a put in its second, this node already holds the
-    result."""
+    """This node's puts of `key` in their first round. A put in its second has already stored its result here."""
     puts: list[PutOperation | BatchedPut] = []
     for number, one in node.peers.requests.pending.items():
         if isinstance(one, PutOperation):
@@ -92,8 +91,7 @@ def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable
 
 
 def on_read(node: NodeContext, read: Handler, member: int, message: ReadAfterPuts, age_ms: float) -> None:
-    """Handle a `ReadAfterPuts`: wait for this node's open puts, then pass it to `read`, the replica's handler of
-    `Read`."""
+    """Handle a `ReadAfterPuts`: wait for this node's open puts, then call `read`, the handler of `Read`."""
 
     def answer(_: None) -> None:
         if split_storage_key(message.key)[0] in node.bootstrap.held_back:
@@ -105,8 +103,7 @@ def on_read(node: NodeContext, read: Handler, member: int, message: ReadAfterPut
 
 
 async def records_after(node: NodeContext, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
-    """Wait for the open puts of the members `writers` to end, and return the records of the other replicas among
-    them."""
+    """Wait for the open puts of the members `writers`, and return the records of the other replicas among them."""
     peers, view = node.peers, node.view
     limit_ms = max(1, min(int(node.ports.options.retry_ms), left_ms // _TIME_SHARE))
     if peers.own_number in writers:

@@ -1,19 +1,19 @@
 """Coordinates a write of elements (hashes, sets, counters) in an always-writable bucket.
 
-At most one write runs for each key. Requests that arrive meanwhile wait, and then become one event, so a busy counter
-costs one record for many commands.
+At most one write runs for each key. Requests that arrive meanwhile wait, and then become one write (an *event*), so a
+busy counter costs one record for many commands.
 
 The operation is a loop of attempts. An attempt computes the write from the local record and sends it, unless it needs
 one of these steps first. After the step, the next attempt begins.
 
-- *Lease*: a command that edits or takes the old value needs the key's lease. If no majority is reachable, the write
+- *Lease*: a command that edits or pops the old value needs the key's lease. If no majority is reachable, the write
   continues without the requests that depend on it (`node.leases.lease_rules`).
 - *Read*: a reply depends on the old value, and the coordinator may have missed an acknowledged write. Increments of a
   key that it keeps writing skip the read, and so do assignments and DEL at the first replica. Replicas that know more
-  then report it, and another attempt corrects the write (`node.crdt.missed_writes`).
+  then report it, and a *second round* corrects the write (`node.crdt.missed_writes`).
 - *Open puts*: a write that meets a racing put waits for it to end (`node.crdt.open_puts`).
-- *Pages*: a long write, or a pass over a large collection, is computed incrementally.
-- *Prepare*: a pop or GETDEL is stored only after its origin node knows what it takes (`node.leases.handover`).
+- *Pages*: a long write, or a pass over a large collection, is computed in steps.
+- *Prepare*: a pop or GETDEL is stored only after the client's node has received the data (`node.leases.handover`).
 
 A request that changes nothing is answered only when W nodes hold what it has read. Otherwise it might report a member
 as gone because of a write that only one node has, and that was never acknowledged.
@@ -77,8 +77,6 @@ _PREPARE: Final = 5
 
 
 class ElementOperation(PendingWrite):
-    """One write of a key's elements, on behalf of one or more requests."""
-
     __slots__ = ()
 
     def advance(self, result: Any = None) -> None:
@@ -129,7 +127,7 @@ class ElementOperation(PendingWrite):
         return not self._awaits_lease() and self._apply(bucket, placement, plan, strict)
 
     def _apply(self, bucket: BucketView, placement: Placement, plan: PutPlan, strict: bool) -> bool:
-        """Compute the new record and send it, or begin the step that must come first. True: try again now."""
+        """Compute and send the new record, or begin the step that must come first. Returns True to try again now."""
         node, key = self._node, self._key
         has_read = self._is_current or self._read_failure is not None
         is_first = placement.read_replicas[0] == node.ports.number
@@ -195,8 +193,8 @@ class ElementOperation(PendingWrite):
             self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
 
     def _prepare(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous, strict: bool) -> None:
-        """Have a majority store `found`, and then send the prepares. If this node fails, an origin node can remove only
-        data that the other replicas have."""
+        """Have a majority store `found`, then send the popped data to the clients' nodes. If this node fails, they can
+        complete the removal only for data that the other replicas have."""
         record, marker, digest = found
         if record is None or self._replicated_digest == digest:
             self._send_prepares()
@@ -241,7 +239,7 @@ class ElementOperation(PendingWrite):
         self._refuse(takes_without_majority(self._node, self._key, self._requests))
 
     def _drop_resets(self, resets: list[WaitingRequest], placement: Placement) -> None:
-        """Fail these read-and-resets if they lack a majority. Otherwise queue them for the first region."""
+        """Fail these GETSETs of a counter if they lack a majority, or else pass them to `node.leases.first_region`."""
         node, self._barred_resets = self._node, None
         if self._lacks_majority:
             self._refuse(
@@ -258,8 +256,7 @@ class ElementOperation(PendingWrite):
                 self._leases.first_region.add(self._key, one)
 
     def _majority(self, placement: Placement) -> int:
-        """How many replicas the read and the write need to overlap with those of other lease holders, or 0 without a
-        lease."""
+        """The quorum that overlaps with those of other lease holders, or 0 without a lease."""
         if self._has_lease() or any(map(is_of_move, self._changes)):
             return majority(len(placement.read_replicas))
         return 0
@@ -333,11 +330,11 @@ class ElementOperation(PendingWrite):
         return self._handover is None and self._changes[0][0].action in (ADD, ASSIGN)
 
     def _is_raced(self, message: Conflict) -> bool:
-        """True if the replica's record may show a put that the first event has missed. Raises `PeerError`."""
+        """True if the replica's record may show a put that this write has missed. Raises `PeerError`."""
         return bool(self._missed_put_writers(record_of_peer(message.held)))
 
     def _missed_put_writers(self, held: Record) -> list[int]:
-        """The members of this region whose puts `held` may show, and the first event has missed."""
+        """The members of this region whose puts the record `held` may show, and this write has missed."""
         if self._first is None or not held.siblings or not self._may_follow_puts():
             return []
         return [one for one in put_writers(held, self._first.sent.clock) if self._node.view.is_near(one)]
@@ -452,8 +449,7 @@ class ElementOperation(PendingWrite):
         self._end(failure)
 
     def _end(self, result: PutResult | Failure) -> None:
-        """Answer all requests and start the key's next operation, even after an exception, or the key would stay
-        blocked."""
+        """Answer all requests and start the key's next operation, even after an exception, to unblock the key."""
         requests, self._requests = self._requests, []
         try:
             if self._lease is not None:

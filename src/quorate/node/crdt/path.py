@@ -39,10 +39,10 @@ class OrderedForward(RetryingForward):
             self.patience_ms += first_region_ms(node, request, put.placement)
 
     def _on_late_target(self) -> None:
-        """A pop or GETDEL does not wait for a target that has stopped, if this node can find its outcome."""
+        """Give up on a stalled coordinator if this node can resolve the pop or GETDEL (`node.leases.in_doubt`)."""
         if self._origin_nodes.can_resolve(self.request) and self._has_target_stopped():
             now_ms = self.node.ports.clock.monotonic_ms()
-            # Marking the target as suspect sends the steps that find the outcome to another replica.
+            # Suspect the coordinator, so that the requests that resolve the outcome go to another replica.
             self.node.peers.detector.suspect(self.target, now_ms, "it has stopped responding during a pop or GETDEL")
             self._give_up()
         else:
@@ -82,7 +82,7 @@ class OrderedPath(Path):
         return OrderedForward(self.node, self.leases, put)
 
     def _passes_move_locks(self, put: Put, request: PutRequest) -> bool:
-        """False if the write takes or releases a move's lock, or conflicts with one. It has then been handled."""
+        """False if `node.leases.move_locks` has handled the write: it locks or unlocks the key, or must wait."""
         locks = self.leases.locks
         if locks.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
             return False
@@ -92,8 +92,6 @@ class OrderedPath(Path):
 
 
 class MergingPath(OrderedPath):
-    """Coordinates writes of elements."""
-
     def coordinate_put(self, put: Put) -> None:
         node, request, placement = self.node, request_of(put), put.placement
         if not self._passes_move_locks(put, request):

@@ -1,6 +1,7 @@
-"""The state of a write of elements at its coordinator, and the computation of its new record.
+"""The state of one write (*event*) of a counter or collection at its coordinator, and the computation of its record.
 
-Nothing here sends a message or waits. `node.crdt.operation` adds the steps that do.
+Nothing here sends a message or waits; `node.crdt.operation` does. A *second round* corrects a write that had missed
+others (`node.crdt.missed_writes`). A *marker* is the oldest actor that this node may reuse (`dynamo.versions.actor`).
 """
 
 from __future__ import annotations
@@ -43,10 +44,7 @@ MISSED: Final = "the write is stored, but this node had missed other writes of t
 
 
 class PendingWrite:
-    """The requests that one write serves, and what it has learned so far.
-
-    It is the base class of `ElementOperation`, rather than a part of it, so that a write allocates only one object.
-    """
+    """The requests that one write serves, and its state. `ElementOperation` inherits it, to save an allocation."""
 
     __slots__ = (
         "_barred_resets",
@@ -100,7 +98,7 @@ class PendingWrite:
         self._first: FirstEvent | None = None
         """The event that has been sent, if a second round can correct it."""
         self._held: list[Record] = []
-        """What other nodes held before that event. It is empty until the second round begins."""
+        """The records that other nodes held before the first round reached them. Empty until the second round."""
         self._is_current = False
         """True once this node has every write that was acknowledged before the operation began."""
         self._read_failure: Failure | None = None
@@ -118,10 +116,10 @@ class PendingWrite:
         self._lacks_majority = False
         """True if the write continues without a lease, or without having read a majority."""
         self._barred_resets: list[WaitingRequest] | None = None
-        """The requests that would return increments, and may not do so in this write."""
+        """The GETSETs of a counter that must leave this write, because they lack a majority or a cross-region lease."""
 
     def _merged(self, found: Previous, others: list[Record]) -> Previous:
-        """`found`, which this node holds, merged with the records of `others`."""
+        """The local record `found`, merged with the records `others`."""
         record, marker, digest = found
         for other in others:
             if record is None or not remembers(marker, record.clock, other.clock):
@@ -134,7 +132,7 @@ class PendingWrite:
     def _changed(self, found: Previous, rules: Rules, completes: bool) -> tuple[Record | None, int]:
         """Apply the requests to `found`. Returns the new record and its marker. Raises `Overloaded`.
 
-        The record is None if nothing has changed, or if a read, lease or prepare must come first.
+        The record is None if nothing has changed, or if a step of `node.crdt.operation` must come first.
         """
         if self._handover is not None:
             self._handover.reset()
@@ -188,8 +186,7 @@ class PendingWrite:
         return writer != peers.own_number and node.view.is_near(writer)
 
     def _removes_nothing(self, record: Record | None) -> bool:
-        """True if the requests only remove data from an empty key. That is common, so they get their outcomes without
-        an event."""
+        """True if the requests only remove data from an empty key. They then get their outcomes without a write."""
         if record is not None and holds_values(record):
             return False
         for one in self._requests:
@@ -211,8 +208,7 @@ class PendingWrite:
         return record
 
     def _completed(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
-        """Correct the first event in a second round. Returns the new record, or None if the replies are unknown, and
-        its marker."""
+        """Run the second round. Returns the new record (None if the replies are unknown) and its marker."""
         first = self._first
         if first is None:
             return None, 0
@@ -248,7 +244,7 @@ class PendingWrite:
         return any_refused
 
     def _incremental_write(self, found: Previous, rules: Rules) -> IncrementalWrite | None:
-        """What a long write must compute first, or None if an earlier result still applies. Raises `Overloaded`."""
+        """The work that a very large write must first do in steps, or None if it is done. Raises `Overloaded`."""
         if self._held or self._incremental_writes == PRECOMPUTATIONS_MAX:
             return None
         node, pages, last = self._node, self._pages, self._pages.incremental
@@ -266,7 +262,7 @@ class PendingWrite:
         return incremental
 
     def _open_put_writers(self, record: Record | None) -> list[int]:
-        """The members whose open puts the write should wait for, given that a put has raced with `record`."""
+        """The members whose unfinished puts this write should wait for after a race (`node.crdt.open_puts`)."""
         if record is None or self._held or self._lease is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
             return []
         if any(map(is_of_move, self._changes)) or not any(one[0].action in (ADD, ASSIGN) for one in self._changes):
@@ -276,10 +272,8 @@ class PendingWrite:
         return [member_of(actor) for actor in record.clock]
 
     def _blamed(self) -> list[WaitingRequest]:
-        """The requests to fail if the event as a whole is refused, as for too many observed resets.
-
-        Increments need no such resets, and resets of the whole key need the most. So the others can try without them.
-        """
+        """The requests to fail if the whole write is refused, as when it resets too many counters. Increments reset
+        none, and whole-key commands the most, so the latter fail first and the others try again."""
         resets = [one for one in self._requests if one.request.changes[0].action not in (ADD, RAISE)]
         resets = [one for one in resets if one.request.changes[0].name in (b"", EXPIRY)] or resets
         return resets if resets and not self._held else self._requests
@@ -308,5 +302,5 @@ class PendingWrite:
             return False
         self._is_current = False
         if is_met:
-            self._pages.incremental = None  # It would not check the condition again.
+            self._pages.incremental = None  # The precomputed result would skip the condition on the next attempt.
         return True

@@ -5,8 +5,9 @@ copy and the coordinator's satisfy w=2. The coordinator sends it the result ahea
 follows its own, it stores the record, replies to its client, and acknowledges with `Status.ANSWERED`. Otherwise it
 acknowledges as usual, and waits for the result.
 
-The client may thus have its reply before the coordinator knows. A second round could replace that client's next write,
-so the coordinator must not begin one until the forwarding node has acknowledged without `ANSWERED`.
+The client may thus have its reply before the coordinator knows. A second round (`node.crdt.missed_writes`) could
+replace that client's next write, so the coordinator must not begin one until the forwarding node has acknowledged
+without `ANSWERED`.
 """
 
 from __future__ import annotations
@@ -42,8 +43,7 @@ _WANTS_WHOLE: Final = int(Status.WANTS_WHOLE)
 
 
 class Forwarder:
-    """The reply callback of a forwarded request. It sends the result to the forwarding node, unless that already has
-    it."""
+    """The reply callback of a forwarded request. It sends the result unless the forwarding node already has it."""
 
     __slots__ = ("_number", "_send", "has_result", "member")
 
@@ -79,7 +79,7 @@ class ElementPut(ExtendedPut):
         self.on_conflicts: Callable[[list[Conflict]], None] | None = None
         """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
         self.is_raced: Callable[[Conflict], bool] | None = None
-        """Set if the write has followed a read. It selects the conflicts that still count."""
+        """For a write that has read first: True for the reported conflicts that still need a second round."""
         self._early: tuple[Forwarder, PutResult] | None = None
         self._may_be_answered = False
         """True while the forwarding node may have replied to its client."""

@@ -84,6 +84,6 @@ def needs_replica(
         return True
     clock = request.context.clock
     if not clock:
-        return last_write_wins  # Otherwise the empty context asks to replace nothing.
+        return last_write_wins  # Without last-write-wins, an empty context replaces nothing.
     # A context that only fallbacks have written does not cover the value that their write was meant to replace.
     return all(member_of(actor) in members and member_of(actor) not in all_replicas for actor in clock)

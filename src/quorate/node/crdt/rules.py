@@ -26,6 +26,6 @@ def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> Rul
 def rules_for_put(
     node: NodeContext, bucket: BucketView, placement: Placement, context: Context | None, record: Record | None
 ) -> Rules:
-    """A put of a whole value needs the real rules only if it spares expired values, or its key has many retries."""
+    """The `Rules` for a put of a whole value. `HEALTHY` suffices unless it keeps expired values or many retry ids."""
     spares_expired = context is not None and bool(context.since or context.unread)
     return rules_of(node, bucket, placement) if spares_expired or has_long_list(record) else HEALTHY

@@ -1,5 +1,4 @@
-"""Encodes the versions of a string, field or member that a client has read, so that `REMOVE_SEEN` removes only
-those."""
+"""Encodes the versions of a string, field or member that a client has read, so `REMOVE_SEEN` removes only those."""
 
 from __future__ import annotations
 
@@ -42,12 +41,12 @@ def of_elements(elements: Iterable[Element]) -> bytes:
 
 
 def includes(context: Context, string: Sibling) -> bool:
-    """True if the client has read `string`, or the first round of the same put (`name_of_put`)."""
+    """True if the client has read `string`, or an earlier attempt at the same put (`name_of_put`)."""
     if string.time < context.since:
         return False
     known = context.clock.get(string.actor, 0)
     if context.marks and (context.shown is None or string.actor in context.shown):
-        known = end_of_block(known)  # The read showed a sum in place of the string, so it does not name the put.
+        known = end_of_block(known)  # The read returned the counter's sum, so `ended` lacks this put's id.
     return known >= string.counter or string.operation in context.ended
 
 

@@ -1,7 +1,7 @@
-"""Counter shards that carry their own observed resets.
+"""Counter *shards* (one actor's increments) that record how much of them a *reset* has removed (`node.crdt.sums`).
 
-A paged collection keeps observed resets in a tree (`node.pages.reset_trees`). A merge copies them into the shards that
-were incremented concurrently. So readers never consult that tree, and the resets need no room in the record.
+A large collection keeps its resets in a tree (`node.pages.reset_trees`). A merge copies them into the shards that were
+incremented concurrently, so readers never consult that tree. A *checkpoint* is a reset that applies on expiry.
 
 The shard keeps its dot. Its resets only grow, so two copies of it merge by taking the resets of both.
 """
@@ -19,7 +19,7 @@ def rest_of(amount: int | float, seen: int | float) -> int | float:
 
 
 def as_resettable(value: StoredValue) -> SumWithReset | None:
-    """Convert any counter shard to the form that can carry resets. Returns None if `value` was assigned."""
+    """Convert any counter shard to the form that can carry resets. Returns None if `value` is not a shard."""
     if isinstance(value, SumWithReset):
         return value
     if isinstance(value, Sum):
@@ -28,8 +28,7 @@ def as_resettable(value: StoredValue) -> SumWithReset | None:
 
 
 def with_observed_reset(element: Element, earlier: Element, reset: bool) -> Element:
-    """`element` with a reset, or else a checkpoint, that saw its version `earlier`. Returns `element` itself if
-    `earlier` belongs to another shard."""
+    """`element` with a reset (or checkpoint) of its version `earlier`; unchanged if that is another shard's."""
     now, then = as_resettable(element.value), as_resettable(earlier.value)
     if now is None or then is None or (element.actor, now.run) != (earlier.actor, then.run):
         return element

@@ -1,4 +1,4 @@
-"""One actor's sketch of a HyperLogLog in an always-writable bucket.
+"""One actor's *sketch*: its own registers of a HyperLogLog in an always-writable bucket. An *event* is one write.
 
 Items cannot be subtracted from a sketch. If an actor adds one while another node deletes the key, the whole sketch
 would survive. So a sketch is treated as a counter shard, and a reset records the time of the last addition that it saw
@@ -53,7 +53,7 @@ class Sketch(NamedTuple):
     absorbed: int = 0
     """The counter of the first event in the older sketches that this one includes, or 0 if it includes none."""
     thinned_bytes: int = 0
-    """The size of the log when it was last thinned."""
+    """The size of the log when its superseded additions were last removed."""
     log: bytes = b""
 
     def encoded(self) -> bytes:
@@ -81,8 +81,7 @@ class Sketch(NamedTuple):
         return self._replace(registers=union(older, self.registers), absorbed=min([self.absorbed or self.run, *begins]))
 
     def is_overdue(self, now_ms: int, kept_ms: int) -> bool:
-        """True if the log should be shortened. It may grow twice as old as necessary, so that few writes pay for
-        that."""
+        """True if the log should be shortened. It may grow twice as old as needed, so that few writes do this."""
         return len(self.log) > SHORT_LOG_BYTES and next(_events(self.log))[0] >> LOGICAL_BITS < now_ms - 2 * kept_ms
 
     def shortened(self, time: int) -> Sketch:
@@ -96,8 +95,7 @@ class Sketch(NamedTuple):
         return self._replace(logged_after=logged_after, thinned_bytes=min(self.thinned_bytes, len(log)), log=log)
 
     def after_reset(self, time: int) -> Sketch:
-        """A sketch of only the additions after the HLC `time`; the whole sketch if the log does not reach back that
-        far."""
+        """A sketch of the additions after the HLC `time`, or the whole sketch if the log begins later."""
         if time < self.logged_after:
             return self
         rest, registers = self.shortened(time), bytearray(REGISTERS)

@@ -1,7 +1,7 @@
 """Reads a sorted set by name and by score.
 
-A paged set stores both orders. For any other, the order by score is computed. Large sets that an old release stored
-keep that order in a cache until a write pages them.
+A large set stores both orders in pages (`node.pages`). For any other, the order by score is computed. Large sets that
+an old release stored keep that order in a cache until a write pages them.
 """
 
 from __future__ import annotations

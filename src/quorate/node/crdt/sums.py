@@ -20,7 +20,7 @@ Observed resets are elements, so they merge like all others. Their number is bou
   `CATCH_UP_MS` if a replica may have missed them. If that is not enough, the write is refused. Readers need the reset
   of a shard that the record still holds, so that is never dropped.
 
-A paged collection keeps most of its observed resets in trees instead (`node.pages.reset_trees`).
+A large collection keeps most of its observed resets in trees instead (`node.pages.reset_trees`).
 
 A context carries the shards' totals that its reader saw. If they do not fit, it is flagged `PARTIAL`, and the
 coordinator takes them from its own record. It refuses the write if that record is older than the context, or a shard
@@ -84,7 +84,7 @@ _TOO_MANY_RESETS: Final = (
 )
 
 Shard = tuple[bytes, Actor, int]
-"""Identifies a counter shard: the element's name, the actor, and the counter of the event that began the shard."""
+"""Identifies a counter shard: the element's name, the actor, and the actor's counter when the shard began."""
 
 _name: Final = attrgetter("name")
 _time: Final = attrgetter("time")
@@ -141,8 +141,8 @@ def _total_in(element: Element) -> int | float | None:
 
 
 def effective_resets(elements: Elements, since: int) -> dict[Shard, ObservedReset]:
-    """The observed reset that readers subtract from each shard. Checkpoints count if they precede `since`, the HLC time
-    at which the key's current epoch began."""
+    """The observed reset that readers subtract from each shard. Checkpoints count if they precede the HLC time `since`,
+    before which everything has expired."""
     found: dict[Shard, ObservedReset] = {}
     for observed in observed_resets_in(elements):
         if observed.reset or observed.time < since:
@@ -179,8 +179,8 @@ def without_reset_increments(elements: Elements, resets: dict[Shard, ObservedRes
 
 
 def for_register(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elements:
-    """Apply the observed resets for a register, which then drops them. The remainder of a shard becomes a plain sum, or
-    an earlier context would subtract its part again."""
+    """Apply the observed resets, because a register stores none. What remains of a shard becomes a plain sum, or an
+    earlier context would subtract its part again."""
     left = []
     for element in without_reset_increments(elements, resets):
         is_rest = isinstance(element.value, Sum) and shard_of(element) in resets
@@ -352,8 +352,8 @@ def misses_register_write(record: Record, seen: Context) -> bool:
 
 
 def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bool:
-    """True if `element` is a register's sketch that may include one that was read. Such a sketch has no log. A copied
-    sketch has none either, but begins a new epoch."""
+    """True if `element` was written under `conflicts=none`, and may include a HyperLogLog sketch that was read. Such a
+    sketch has no log. A copied one has none either, but it creates the key."""
     if has_log(element):
         return False
     expiries = expiry_elements(record.elements)

@@ -1,6 +1,7 @@
-"""Applies changes to the elements of a key, and computes their outcomes.
+"""Applies changes to a key's *elements* (its fields, members or counter), and computes their results, or *outcomes*.
 
-The requests that were queued for one key are applied in order, and become one event (`node.crdt.events`).
+The requests that were queued for one key are applied in order, and become one write, or *event* (`node.crdt.events`). A
+*shard* is one actor's part of a counter, and an *observed reset* records how much of it was removed (`node.crdt.sums`).
 """
 
 from __future__ import annotations
@@ -116,11 +117,10 @@ class ElementWrite:
         size_bytes: int = -1,
         beside: tuple[int, int] | None = None,
     ) -> None:
-        """`time` is an HLC time after everything in `record`. `size_bytes` is the record's encoded size, or -1 if
-        unknown.
+        """`time` is an HLC time after everything in `record`. `size_bytes` is its encoded size (-1: unknown).
 
-        If `record` is a partial record, `beside` counts the members and bytes that remain in pages. None means that the
-        key cannot be paged.
+        If `record` is part of a large collection, `beside` counts the other members and bytes (`node.pages`). None
+        means that the key cannot be stored in pages.
         """
         self._beside = beside or (0, 0)
         self._limits = (ELEMENTS_MAX, ELEMENTS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
@@ -138,15 +138,14 @@ class ElementWrite:
         self.changed = False
         """True if there is a new record to store."""
         self.precomputed: list[Outcome] | CallerError | None = None
-        """The result of `apply`, if an incremental write has computed it beforehand (`node.pages.long_writes`)."""
+        """The result of `apply`, if a very large write has computed it in advance (`node.pages.long_writes`)."""
         self._shown: bytes | None = None
         """The type that readers see, or None if it must be computed again."""
         self._revealed: bytes | None = None
         self._growth = (0, 0)
         """The most elements and bytes that the current request adds."""
         self._room = (0, 0)
-        """The elements and bytes that may be added before the collection is measured again, which is slower than a
-        change."""
+        """The elements and bytes that may be added before the collection must be measured again, which is slow."""
         if size_bytes >= 0:
             count = len(self._elements)
             size_bytes += _ELEMENT_BYTES * count + self._beside[1]
@@ -235,8 +234,7 @@ class ElementWrite:
         ]
 
     def reveal(self, kind: bytes) -> bool:
-        """Accept changes to elements of the type `kind` although a concurrent type hides them. Returns whether any are
-        hidden."""
+        """Allow changes to elements of the type `kind` that a concurrent type hides. True if any are hidden."""
         elements = self._now()
         is_hidden = (
             bool(kind and read.elements_of_type(elements, kind)) and read.shown_type(self._siblings, elements) != kind
@@ -396,7 +394,7 @@ class ElementWrite:
         since = self.event.since
         if not self._shown or since > time or is_replaced_after(self._record, time):
             raise CallerError(NOT_CONTINUED)
-        return CONTINUED if since else None  # A transaction's copies and old records have no epochs.
+        return CONTINUED if since else None  # A transaction's copies and old records have no creation time.
 
     def _meets(self, change: Change, elements: list[Element]) -> bool:
         conditions = change.conditions
@@ -445,8 +443,7 @@ class ElementWrite:
         return number if isinstance(number, int) and isinstance(amount, int) else text_of(number)
 
     def _add_to_score(self, name: bytes, elements: list[Element], amount: float) -> bytes:
-        """Add `amount` to a member's score. An infinite result is assigned instead, since no increment can change
-        it."""
+        """Add `amount` to a member's score. An infinite result is assigned, since no increment can change it."""
         before = self._value(elements) or 0.0
         assert isinstance(before, float)
         score = _added(before, amount)
@@ -476,8 +473,7 @@ class ElementWrite:
         self._written[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
     def _own_sum(self, elements: list[Element]) -> Element | None:
-        """The shard that this actor adds to, if any. A shard that was partly reset, or written as a register, is never
-        continued."""
+        """The shard that this actor adds to, if any: never one partly reset, or written under `conflicts=none`."""
         resets, merges = self.event.resets, self.event.merges
         for element in elements:
             value = element.value
@@ -494,8 +490,7 @@ class ElementWrite:
         return len(elements) == 1 and elements[0].dot == self.dot
 
     def _sum(self, name: bytes, elements: list[Element], amount: int | float) -> int | Decimal:
-        """The number in a string or a hash's field after adding `amount`. Raises `CallerError` if it holds no
-        number."""
+        """The number in a string or hash field after adding `amount`. Raises `CallerError` if it holds none."""
         kind = name[:1]
         value: ElementValue
         if kind == read.COUNTER:
@@ -523,7 +518,7 @@ class ElementWrite:
         else:
             after = [event.element(name, sketches.union(own, registers))] if raises else None
         if after is None:
-            # Most additions to a large sketch raise nothing. They still restart the bucket's `ttl`.
+            # Most additions to a large HyperLogLog raise no register. They still restart the bucket's `ttl`.
             self.changed |= event.expiry_after_write() != event.expiry_ms
             return 0
         self._last_counter = max(self._last_counter, after[-1].counter)
@@ -574,8 +569,8 @@ class ElementWrite:
         return strings[-1].value if strings else None
 
     def _since_for(self, value: bytes) -> int:
-        """The start of the epoch for a string that replaces what the command read. Text begins a new epoch, because it
-        hides increments anyway."""
+        """The HLC time at which the key counts as created once `value` replaces what the command read. For text that is
+        now, because text hides increments anyway."""
         return self.event.time if number_of(value) is None else self.event.since_after_read_and_reset()
 
     def _clear_taken(self) -> None:
@@ -619,8 +614,7 @@ class ElementWrite:
         return 1
 
     def _note_taken(self, puts: tuple[int, ...]) -> None:
-        """Record that these puts were taken. Another write has replaced their values, but a second round could restore
-        them."""
+        """List the ids `puts` as consumed. Their values are already replaced, but a late retry could restore them."""
         event = self.event
         if event.found.lives or not holds_values(self._record):  # An expired value may yet be extended.
             event.taken += puts
@@ -664,7 +658,7 @@ class ElementWrite:
         return int(number is not None)
 
     def _write_string(self, value: bytes, content_type: str = "", blind: bool = True) -> None:
-        """Make `value` the key's only string. It is `blind` unless it derives from the value that it replaces."""
+        """Make `value` the key's only string. Pass `blind=False` if it derives from the value that it replaces."""
         kind = as_blind(VALUE) if blind else VALUE
         self._siblings = [Sibling(self._actor, self._counter, self.event.time, value, content_type, kind)]
         self.changed = True

@@ -1,4 +1,4 @@
-"""Finds the expiry that an edit, such as APPEND or SET with KEEPTTL, takes over from the record (`origins`)."""
+"""Finds the TTL that an edit, such as APPEND or SET with KEEPTTL, inherits from the value it replaces (`origins`)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from quorate.node.expiry.strings import as_blind, kind_of
 
 class KeptExpiry(NamedTuple):
     origin: Origin = ()
-    """The write at which the expiry began. Empty if the new value starts its own."""
+    """The write from which the TTL is inherited. Empty if the new value starts its own."""
     changes: int = 0
     expiry_ms: int = -1
     """The expiry that a client has set (0: never), or -1 if the bucket's TTL applies."""
@@ -26,8 +26,7 @@ class KeptExpiry(NamedTuple):
         return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms), stamp=stamp)
 
     def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
-        """The `Sibling.kind` for a new value with this expiry. `own`: a client has set it. `blind`: the write has no
-        context."""
+        """The new value's `Sibling.kind`. `own`: a client has set the expiry. `blind`: the write has no context."""
         if not self.origin:
             return as_blind(kind_of(expiry_ms, own)) if blind else kind_of(expiry_ms, own)
         kind = self.changes * EXPIRY_CHANGED + (0 if own else BY_BUCKET)
@@ -35,8 +34,7 @@ class KeptExpiry(NamedTuple):
 
 
 def expiry_to_keep(record: Record, now_ms: int) -> KeptExpiry:
-    """The expiry that a reader of `record` sees. An expired key keeps its origin, because it may be extended
-    elsewhere."""
+    """The TTL that an edit of `record` inherits. An expired key keeps `origin`, as it may be extended elsewhere."""
     found = key_epoch_of(record, now_ms)
     expiry_ms = found.expiry_ms if found.lives and found.own else -1
     if found.siblings and not (found.since or found.elements or found.expiry_ms):

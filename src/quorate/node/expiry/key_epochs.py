@@ -62,7 +62,7 @@ class KeyEpoch:
         self.siblings = siblings
         """The live strings, oldest first."""
         self.elements = elements
-        """The live elements that hold values. Observed resets are not yet subtracted (`node.crdt.sums`)."""
+        """The live elements that hold values. Counter resets are not yet subtracted (`node.crdt.sums`)."""
         self.expired: Elements = ()
         """The elements with values from earlier epochs."""
         self.since = 0
@@ -130,8 +130,7 @@ def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
 
 
 def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements, now_ms: int) -> KeyEpoch:
-    """The current key epoch with its live `values`, decided from the strings and the elements `LATEST` and `EXPIRY`
-    (`heads`)."""
+    """The current key epoch with its live `values`. `heads` are the elements `LATEST` and `EXPIRY`."""
     found = KeyEpoch(siblings, values)
     only = None if siblings else _undisputed(heads)
     if only is not None and not 0 < (expiry_ms := only.expiry_ms) <= now_ms:
@@ -168,8 +167,7 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
 
 
 def _undisputed(heads: Elements) -> Expiry | None:
-    """The fast path for usual collections: their only interval, or a command's interval for the same epoch. Otherwise
-    None."""
+    """The interval that decides in the usual cases: the only one, or a command's for the same epoch. Else None."""
     last = heads[-1].value if heads else None
     if not isinstance(last, Expiry) or last.keeps_expired:
         return None
@@ -219,8 +217,7 @@ def _decide(intervals: list[_Interval]) -> tuple[int, bool, int]:
 
 
 def _without_key_epochs(record: Record, now_ms: int) -> KeyEpoch:
-    """The live part of a record in the old form (`compat.elements`): one expiry for all elements, and one per
-    string."""
+    """The live part of a record in the old format, where all elements share one expiry (`compat.elements`)."""
     found = KeyEpoch(live_siblings(record, now_ms), value_elements(record.elements))
     expiry_ms, own = shared_expiry(record.elements)
     if not own and counts_on_permanent_string(found.siblings, found.elements):

@@ -1,8 +1,9 @@
 """Decides which expired values a write must keep, because an extension of their TTL may still arrive.
 
-These are values that have only just expired, and values that the key held when contact with a replica was lost. A key
-that runs out of room drops the strings whose extensions would have arrived with the hints. If that is not enough, the
-write is refused.
+These are values that have only just expired, and values that the key held when contact with a replica was lost. A full
+key drops the strings whose extensions hinted handoff would have delivered by now, or else refuses the write.
+
+A *key epoch* is one life of a key, from creation to expiry, and a *boundary* separates two (`key_epochs`).
 """
 
 from __future__ import annotations
@@ -79,8 +80,7 @@ def spared_strings(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
 
 
 def with_room(strings: list[Sibling], record: Record, new_bytes: int, now_ms: int, rules: Rules) -> list[Sibling]:
-    """Those of `strings` that can stay beside a new value of `new_bytes`. Raises `CallerError` if too many must
-    stay."""
+    """Those of `strings` that fit beside `new_bytes`. Raises `CallerError` if too many must stay."""
     expired = [one for one in strings if _has_expired(one, now_ms)]
     # Keep half of the room free: a coordinator that has just restarted cannot drop any of them.
     if _share_of_room(expired, new_bytes) <= 0.5:
@@ -98,16 +98,14 @@ def _share_of_room(expired: list[Sibling], new_bytes: int) -> float:
 
 
 def require_room_for_elements(expired: Elements) -> None:
-    """Raise `CallerError` for too many expired counter shards or HyperLogLogs. Members are paged, and have their own
-    limits."""
+    """Raise `CallerError` for too many expired counters or HyperLogLogs. Members have separate limits."""
     sums, sketches = elements_of_type(expired, COUNTER), elements_of_type(expired, HYPERLOGLOG)
     if len(sums) > EXPIRED_SUMS_MAX or len(sketches) > EXPIRED_SKETCHES_MAX:
         raise CallerError(_NO_ROOM)
 
 
 def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
-    """The first range between `boundaries` (HLC times) that no unreachable replica can know, or (0, 0) if there is
-    none."""
+    """The first range between `boundaries` (HLC times) whose writes no unreachable replica has, or (0, 0)."""
     gap, periods = (0, 0), _periods(rules)
     for begin, end in pairwise(boundaries):
         if not _overlaps(begin, end, periods):
@@ -118,8 +116,7 @@ def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
 
 
 def thinned(boundaries: list[Element]) -> list[Element]:
-    """At most `ALL_BOUNDARIES_MAX` of `boundaries`. It joins the shortest key epochs first, and never the recent
-    ones."""
+    """Reduce `boundaries` to `ALL_BOUNDARIES_MAX` by joining the shortest key epochs, except recent ones."""
     kept = list(boundaries)
     while len(kept) > ALL_BOUNDARIES_MAX:
         del kept[min(range(1, len(kept) - BOUNDARIES_MAX), key=lambda at: kept[at + 1].time - kept[at - 1].time)]

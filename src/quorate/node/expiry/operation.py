@@ -4,7 +4,7 @@ This creates no version, so a put between the read and the write survives on eve
 any node in one of the key's regions can do it. The node holds the key's lease, so that a concurrent move of the key
 either copies the new TTL or has finished.
 
-A key with elements gets its TTL through a write at its coordinator, and the reply comes from that write.
+A counter or collection (a key with *elements*) instead gets its TTL through a write at its coordinator.
 
 Rejected: putting the value again with another expiry, which overwrites concurrent puts; letting each replica apply the
 change, because a lagging replica would apply it to another value.
@@ -204,7 +204,7 @@ class ExpiryOperation:
 
 
 def _as_found(read: ExpiryResult, written: PutResult) -> ExpiryResult:
-    """`read`, updated with the value or the expiry that the write has found."""
+    """The result `read`, updated with the value or expiry that the later write found in the key."""
     if written.before is not None:  # The bucket has changed to `conflicts=none` since the read.
         return ExpiryResult(written.before.siblings, written.before.collection)
     (found,) = written.outcomes

@@ -1,14 +1,15 @@
 """Carries a change of a TTL over to concurrent edits of the value.
 
 APPEND and SET with KEEPTTL replace a value, while a concurrent EXPIRE changes only the value that it has read. A merge
-would drop that change with the old value. So an edit names its *origin*: the put, or the key epoch, at which its expiry
-began. It also continues the count of changes in its `kind`. A merge then gives it the latest expiry that either record
-has for that origin. A value that was written after an expiry had passed does not get it.
+would drop that change with the old value. So an edit names its *origin*: the put, or the creation of a counter
+(`key_epochs`), at which its expiry began. It also continues the count of changes in its `kind`. A merge then gives it
+the latest expiry that either record has for that origin. A value that was written after an expiry had passed does not
+get it.
 
 A third write may replace the changed value before it meets the edit. The change may still have reached the edit on
-another replica, and the next change must beat it, although its count is unknown. So an edit has a `Stamp`, in which a
-merge notes that the origin was replaced. From then on, changes of the edit beat changes of earlier values, whatever
-their counts.
+another replica, and the next change must beat it, although its count is unknown. So an edit has a `Stamp`, whose
+*floor* a merge raises if the origin was replaced. From then on, changes of the edit beat changes of earlier values,
+whatever their counts.
 
 Replicas converge, because a merge only raises a stamp, and with equal stamps only raises the expiry (`_rank`).
 
@@ -43,9 +44,9 @@ Origin = tuple[int, ...]
 
 _CHANGES_MAX: Final = KIND_MAX // EXPIRY_CHANGED - 1
 _PER_MS: Final = 1_024
-"""Elements do not count the changes of their expiry. The time of a change serves as its count, at this many per ms."""
+"""A counter does not count the changes of its TTL. Their time serves as the count, at this many per ms."""
 _NEVER_MS: Final = 1 << 43
-"""Represents "never" in a count. Expiries beyond it count as one millisecond earlier."""
+"""Stands for "never expires" in `next_change`. Later expiries count as one millisecond before it."""
 
 
 class Stamp(NamedTuple):
@@ -83,7 +84,7 @@ def stamp_of(value: Sibling) -> Stamp | None:
 
 
 def stamp_to_write(value: Sibling) -> Stamp | None:
-    """The stamp of an edit, or None for another value. An edit stored without a stamp gets the most cautious one."""
+    """The stamp of an edit, or None for another value. Without a stored one, assume that changes were dropped."""
     return stamp_of(value) or (Stamp(0, value.time) if value.origin else None)
 
 
@@ -177,6 +178,5 @@ def _changed_on(version: Version, value: Sibling) -> int:
 
 
 def _rank(version: Version, changed_on: int) -> tuple[int, ...]:
-    """Orders the expiries of one origin. With equal counts the bucket's wins: it began after the key's own had
-    passed."""
+    """Orders the expiries of one origin. On a tie the bucket's TTL wins, as it began after the key's had passed."""
     return changed_on, version.changes, not version.own, not version.expiry_ms, version.expiry_ms

@@ -22,8 +22,7 @@ from quorate.node.expiry.origins import may_get_earlier_change, next_change, sta
 
 
 def change_expiry(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool) -> Record:
-    """`record` with all values that are live at `now_ms` expiring at `expiry_ms` (0: never). The same object if none
-    changes."""
+    """`record` with its live values set to expire at `expiry_ms` (0: never). The same object if none changes."""
     siblings = [
         with_own_expiry(sibling, expiry_ms, now_ms)
         if is_live(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling))
@@ -52,7 +51,7 @@ def as_blind(kind: int) -> int:
 
 def with_own_expiry(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
     """`sibling` with an expiry that a client has set. In a merge, this copy wins over the old one."""
-    if expiry_ms:  # The grace period counts from the expiry, so backdate it only as far as a slow clock needs.
+    if expiry_ms:  # The record may be purged some time after its expiry, so backdate only as far as a slow clock needs.
         expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
     changes = sibling.kind // EXPIRY_CHANGED
     if stamp := stamp_to_write(sibling):

@@ -2,8 +2,8 @@
 
 Another region, or the other side of a partition, may have extended their TTL. For strings, the context names their
 actors (`Context.unread`), and the put lowers its clock below them. That cannot work for elements, whose actors have
-also written live elements. So the context says when the key epoch that was read began (`Context.since`), and the put
-keeps everything older, behind a boundary.
+also written live elements. So `Context.since` says when the key's current life, or *key epoch*, began. The put keeps
+everything older, and separates it with a *boundary* element (`key_epochs`).
 """
 
 from __future__ import annotations
@@ -35,8 +35,7 @@ from quorate.storage.element_types import Element, Elements, Expiry
 
 
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
-    """The `context` of a read of `record` at `now_ms`, changed so that a put leaves expired values that may live
-    elsewhere."""
+    """Adjust the `context` of a read of `record`, so that a put keeps expired values that may live elsewhere."""
     if not has_names(record.elements):
         unread = spared_strings(record, now_ms, rules)
         if not unread:
@@ -61,8 +60,7 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
 
 
 def _showing(context: Context, read: list[Sibling]) -> Context:
-    """`context` for a reader of only `read`. The unread values' lists are left out, because a retry lists its own id
-    there."""
+    """`context` for a reader of only the siblings `read`. It omits the others' `ended` ids, which could hide them."""
     return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
 
 
@@ -71,8 +69,7 @@ def strings_before(record: Record, since: int) -> list[Sibling]:
 
 
 def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: Rules) -> Context:
-    """`seen`, with only as many `Context.unread` values as fit beside the new one. Raises `CallerError` if more must
-    stay."""
+    """`seen`, with only the `unread` values that fit beside the new one. Raises `CallerError` if more must stay."""
     unread = [
         one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
     ]
@@ -82,11 +79,8 @@ def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int
 
 
 def context_after_put(record: Record, seen: VersionVector, own: Sibling | None, name: int, since: int) -> Context:
-    """`put_context` for a writer whose context had `since`.
-
-    The result covers the expired values together with their boundary. If a put removed only the boundary, they would
-    revive.
-    """
+    """The context after a put whose own context had `since`. It covers the expired values together with their boundary,
+    because they would revive if a put removed only the boundary."""
     if not since:
         return put_context(record, seen, own, name)
     unread = [one for one in strings_before(record, since) if one.counter <= seen.get(one.actor, 0)]
@@ -133,8 +127,7 @@ def _begins_from(element: Element, since: int) -> bool:
 def with_unread(
     new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot, now_ms: int, rules: Rules
 ) -> Record:
-    """The record `new` that the put `dot` has made, plus the `strings` of `old` and its elements from before
-    `since`."""
+    """The put's record `new`, plus the expired values that stay: `strings`, and elements of `old` before `since`."""
     expired = [element for element in value_elements(old.elements) if element.time < since]
     standing = set(new.elements)
     elements: Elements = tuple(

@@ -1,4 +1,4 @@
-"""Stores the completion records of one replica (`node.leases.takes`), so that a restart loses none."""
+"""Stores a replica's *completion records* on disk: which data recent pops have returned (`node.leases.takes`)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _PREFIX: Final = b"receipts "
 """The key prefix of the stored rows. A sequence number follows it."""
 _END: Final = b"receipts!"
 _COMPLETE_KEY: Final = b"receipts_complete"
-"""The key of the Unix time since which no completion record is missing."""
+"""The key of the row that holds the Unix time since which this replica has lost no completion record."""
 _SWEEP_MS: Final = 1_000
 _SWEPT_MAX: Final = 10_000
 
@@ -36,8 +36,7 @@ class _Row(NamedTuple):
 
 
 class CompletionStore:
-    """The recent completion records. There are none unless a node has failed or the members have changed in the last
-    minutes."""
+    """The recent completion records. It is empty except for minutes after a node failure or membership change."""
 
     def __init__(self, ports: Ports, commits: CommitQueue) -> None:
         self._ports = ports
@@ -56,7 +55,7 @@ class CompletionStore:
         if is_new_member and engine.report.fresh:
             complete = b"0"
         elif engine.report.may_have_lost_writes or engine.report.witness != Witness.AGREES:
-            complete = None  # Without a witness, this may be an old copy of the store.
+            complete = None  # The store may have lost writes, or be an old copy.
         for row, stored in list(engine.scan(Space.META, _PREFIX, _END)):
             self._last = int.from_bytes(row[len(_PREFIX) :], "big")
             document = opened(stored)
@@ -75,8 +74,7 @@ class CompletionStore:
             self._is_saved = True
 
     def distrust(self) -> None:
-        """Assume that earlier records are missing, because the store was replaced with an old copy. Raises
-        `StorageError`."""
+        """Assume that earlier records are lost, because the store is an old copy. Raises `StorageError`."""
         self.complete_since_ms = self._ports.clock.monotonic_ms()
         if self._is_saved:
             self._is_saved = False
@@ -93,8 +91,7 @@ class CompletionStore:
             self._commits.put_meta(_COMPLETE_KEY, self._complete_document())
 
     def about(self, key: bytes, names: Set[bytes], since_ms: float) -> list[CompletionRecord]:
-        """The records of `key` since `since_ms` that concern one of `names`, are vague, or may supersede an earlier
-        record."""
+        """The records of `key` since `since_ms` that may concern the elements `names`, or supersede another."""
         found = []
         for row in reversed(self._by_key.get(key, ())):
             if row.since_ms < since_ms:

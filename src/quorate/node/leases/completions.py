@@ -1,4 +1,4 @@
-"""Writes completion records to a majority of a key's replicas, and reads them (`node.leases.takes`)."""
+"""Writes and reads *completion records* on a majority: which data recent pops have returned (`node.leases.takes`)."""
 
 from __future__ import annotations
 
@@ -27,8 +27,6 @@ class RecordsLost(Exception):
 
 
 class Completions:
-    """Sends this node's requests about completion records, and answers those of its peers."""
-
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         dispatch = node.peers.dispatch
@@ -49,8 +47,8 @@ class Completions:
     ) -> list[CompletionRecord] | None:
         """Read every record that a majority of any replica set has stored since `since_ms`.
 
-        Any of the members `others` may have formed a further set. Returns None if too few answer, and raises
-        `RecordsLost` if too many may have lost records.
+        Any of `others` may have been replicas under a ring that this node missed. Returns None if too few answer, and
+        raises `RecordsLost` if too many may have lost records.
         """
         node = self._node
         groups = [(side, majority(len(side))) for side in sides]
@@ -62,7 +60,7 @@ class Completions:
         def is_complete(answers: Answers) -> bool:
             return not may_hide_a_record(lambda member: member not in answers or answers[member].status != _OK)
 
-        # A replica counts the age from the arrival of the question, which takes at most `way_ms`.
+        # A replica measures `age_ms` from the request's arrival, so add its longest time in transit, `way_ms`.
         asked = [*sides, others]
         way_ms = _ASK_MS + node.peers.patience_ms([member for side in asked for member in side])
         age_ms = int(node.ports.clock.monotonic_ms() - since_ms + way_ms)
@@ -78,7 +76,7 @@ class Completions:
     def _ask(
         self, sides: Sides, question: Callable[[int], PeerMessage], timeout_ms: int, suffice: Callable[[Answers], bool]
     ) -> Wait[Answers]:
-        """Ask all members of `sides`, which may include this node, until their answers suffice."""
+        """Ask all members of the replica sets `sides`, possibly including this node, until `suffice` is True."""
         ports, peers = self._node.ports, self._node.peers
         members = list(dict.fromkeys([one for side in sides for one in side]))
         return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._answer)

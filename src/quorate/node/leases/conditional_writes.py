@@ -32,8 +32,8 @@ def is_conditional(changes: tuple[Change, ...]) -> bool:
 
 
 def can_follow(record: Record | None, time: int, now_ms: int) -> bool:
-    """True if a write on `record` may be backdated to the HLC `time`. It may not precede the record or an expiry that
-    has passed since, because it would expire too."""
+    """True if a write may be backdated to the HLC `time`. That must be after the record's last write, and after any
+    expiry that has passed, or the write would count as expired too."""
     if record is None:
         return True
     ends = [one.expiry_ms for one in record.siblings]

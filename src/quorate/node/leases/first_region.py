@@ -1,11 +1,10 @@
-"""Makes commands that take data mutually exclusive across regions.
+"""Makes commands that *take* data (remove it and return it to a client) mutually exclusive across regions.
 
-Each region grants its own leases (`node.leases.lease_table`). So pops, GETDEL, read-and-resets and moves also acquire a
-lease in the first region that stores the key. A holder in another region reads a majority of the first region's
-replicas, runs the command in its own region, and replies when such a majority has the result. So each holder sees the
-writes of all earlier ones.
-
-All this happens outside the key's queue, so other writes never wait for another region.
+Each region grants its own leases (`node.leases.lease_table`). So pops, GETDEL, moves and *read-and-resets* (GETSET of a
+counter) also acquire a `TAKE` lease in the *first region* that stores the key. A holder in another region reads a
+majority of the first region's replicas, runs the command in its own region, and replies when such a majority has the
+result. So each holder sees the writes of all earlier ones. This happens outside the key's queue, so other writes never
+wait for another region.
 
 A majority in every region would let one isolated region stop the others. Forwarding the command to the first region
 would miss the client's own writes, and would not exclude appends in the client's region.
@@ -48,8 +47,8 @@ from quorate.storage.commit_queue import no_waiter
 OPEN_MS: Final = 100
 """How long further commands can join a lease that is held."""
 RETRY_MS: Final = 20
-"""A lease that took longer than this to acquire is kept as long again for pops that found their member gone. Under the
-next lease, their retries would lose again."""
+"""If a lease took longer than this to acquire, it is kept this long for the retries of pops that found their member
+gone. Under the next lease, they would lose the race again."""
 
 _BUSY: Final = Failure("overloaded", "too many commands are waiting to take from this key", [], 100)
 
@@ -60,8 +59,7 @@ def _distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
 
 
 class FirstRegionSession:
-    """The use of one `TAKE` lease: it reads the key from the first region at the start, and writes it back at the
-    end."""
+    """One tenure of a `TAKE` lease. It first reads the key from the first region, and finally writes it back."""
 
     def __init__(self, region: FirstRegion, key: bytes, hold_ms: int = HOLD_MS) -> None:
         self.lease = QuorumLease(region.grantor, key, TAKE, hold_ms, first_region_replicas)
@@ -70,13 +68,13 @@ class FirstRegionSession:
         self._key = key
         self._ends_ms = 0.0
         self.completions: list[CompletionRecord] = []
-        """The completion records of this session's writes, which the first region must store before the lease ends."""
+        """What this session's writes have taken (`node.leases.takes`), to be stored in the first region."""
         self.is_in_doubt = False
-        """True if a write in this session has left a take in doubt."""
+        """True if a pop or GETDEL in this session may have removed data that its client has not received."""
 
     def use(self, have_prepares: bool) -> None:
-        """Make this node's writes of the key part of this session. If they `have_prepares`, losing the lease leaves
-        them in doubt."""
+        """Make this node's writes of the key part of this session. `have_prepares` is True for pops and GETDELs, whose
+        outcome is in doubt if the lease is lost (`node.leases.origin_nodes`)."""
         self.lease.is_in_doubt = have_prepares
         self._region.sessions[self._key] = self
 
@@ -118,7 +116,7 @@ class FirstRegionSession:
         return bool(is_stored)
 
     def release(self, has_taken: bool = True) -> None:
-        """Give up the lease. That leaves nothing in doubt if no write `has_taken` data or failed."""
+        """Give up the lease. No outcome is in doubt unless a write `has_taken` data or has failed."""
         self._stop_using()
         self.lease.is_in_doubt &= has_taken or self.is_in_doubt
         self.lease.release()
@@ -128,12 +126,11 @@ class FirstRegionSession:
             del self._region.sessions[self._key]
 
     async def _store_completions(self) -> bool:
-        """Return True once the first region has stored the completion records."""
         sides, records = first_region_replicas(self._placement()), self.completions
         return not records or await self._region.completions.store(self._key, records, sides, self._left_ms())
 
     async def _read(self, side: tuple[int, ...]) -> bytes | None:
-        """This node's record merged with those of a majority of `side`, or None if too few have answered."""
+        """This node's record merged with those of a majority of the replicas `side`, or None if too few answer."""
         node, own = self._node, self._node.ports.number
         if not self._placement().stores:
             return None
@@ -175,8 +172,7 @@ class FirstRegionSession:
         return True
 
     async def _send(self, side: tuple[int, ...], body: bytes, version: int) -> int:
-        """Send `body` to the first usable replica of `side`. It receives all writes from here, so it has their
-        pages."""
+        """Send `body` to the first usable replica in `side`, which already has its pages from earlier writes."""
         peers = self._node.peers
         for member in sorted(side, key=lambda one: not peers.usable(one)):
             left_ms = self._left_ms()
@@ -201,8 +197,7 @@ class FirstRegionSession:
 
 
 class FirstRegion:
-    """Runs the pops, GETDELs and read-and-resets that need a lease in the first region. Those that wait for one key
-    share a session."""
+    """Runs the commands that need a lease in the first region. Those waiting for one key share a lease."""
 
     def __init__(self, grantor: Grantor, completions: Completions) -> None:
         self.grantor = grantor

@@ -1,7 +1,7 @@
-"""The coordinator's steps around a write that hands data to a client.
+"""The coordinator's steps around a write that *takes* data: removes it, and returns it to a client.
 
-Before the write, it sends each origin node a prepare (`node.leases.origin_nodes`). After it, it stores completion
-records if an earlier take may be in doubt (`node.leases.takes`).
+Before the write, it sends the data in a *prepare* to the client's node, the *origin node* (`node.leases.origin_nodes`).
+Afterwards, if an earlier take's outcome is unknown, it lists the data in a *completion record* (`node.leases.takes`).
 """
 
 from __future__ import annotations
@@ -32,8 +32,7 @@ from quorate.node.requests import OriginNode
 from quorate.node.store import KEEPS_CHANGING
 
 PREPARES_MAX: Final = 3
-"""The most prepares for one request. If its data has changed after each, it takes nothing and fails with
-`KEEPS_CHANGING`."""
+"""The most prepares for one request. If its data has changed after each, it fails and takes nothing."""
 
 _NO_ORIGIN: Final = Failure("unavailable", "the client's node did not answer the key's coordinator; nothing was taken")
 
@@ -45,7 +44,7 @@ class Handover:
     """The prepares and completion records of one write."""
 
     def __init__(self, leases: Leases, key: bytes, lease: QuorumLease | None) -> None:
-        """`lease` is None if the write has only steps of moves, which use the leases of their locks."""
+        """`lease` is None if the write only serves moves, which hold their own (`node.leases.move_locks`)."""
         self._leases = leases
         self._key = key
         self._lease = lease
@@ -84,8 +83,7 @@ class Handover:
         return is_allowed
 
     def end(self, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
-        """Store the completion records that are due, after a majority has the write. If that fails, their requests get
-        an unknown outcome."""
+        """Store any required completion records after the write. If that fails, those requests end as unknown."""
         self._look(requests)
         node, is_in_doubt = self._leases.node, self.prepares.are_unmet(requests)
         if self._lease is not None:
@@ -125,7 +123,7 @@ class Handover:
         return None if completion is None else replace(completion, origin_node=one.request.origin_node)
 
     def _needs(self, one: WaitingRequest) -> tuple[bool, bool]:
-        """Whether this region, and whether the first region, must store a completion record of the request."""
+        """Whether the request needs a completion record: (in this region, in the key's first region)."""
         leases, changes = self._leases, one.request.changes
         is_move = is_of_move(changes)
         if is_move and one.request.origin_node is not None:  # `InDoubtTake` stores its own record.
@@ -139,8 +137,6 @@ class Handover:
 
 
 class Prepares:
-    """The prepares of one write, at its coordinator."""
-
     def __init__(self, leases: Leases, key: bytes) -> None:
         self._node = leases.node
         self._origin_nodes = leases.origin_nodes

@@ -1,8 +1,8 @@
-"""Resolves a pop or GETDEL in an always-writable bucket whose outcome is in doubt (`node.leases.takes`).
+"""Resolves a pop or GETDEL that failed after its coordinator had reported the data to remove (the *prepare*).
 
-The origin node acts like a move to its client: it locks the key, removes the versions that the prepare names, and
-releases the lock (`node.leases.move_locks`). Before the release, it computes its share from the completion records.
-Every step is idempotent.
+The client's node, or *origin node*, locks the key (`node.leases.move_locks`) and removes that data. It then reads from
+the *completion records* what other clients have received, and returns the rest (`node.leases.takes`). Every step is
+idempotent.
 """
 
 from __future__ import annotations
@@ -30,8 +30,7 @@ _PAUSE_MS: Final = 20
 _PAUSE_MAX_MS: Final = 500
 _COMPLETION_MS: Final = 500
 _TWO_PLANS_VERSIONS: Final = 6
-"""Two changes of members take at least this many ring versions. The origin node may have missed the replicas between
-them."""
+"""Two membership changes take at least this many ring versions. After that many, a replica set may be unknown here."""
 _LEFT: Final = Failure("unknown", "the client has left, and the key may or may not be deleted")
 
 HasLeft = Callable[[], bool]
@@ -39,7 +38,7 @@ HasLeft = Callable[[], bool]
 
 
 class Prepared(NamedTuple):
-    """What a coordinator has told the origin node that its request is about to take."""
+    """The contents of a prepare: the request's reply, and the versions that it is about to remove."""
 
     outcomes: tuple[Outcome, ...]
     take: Take
@@ -101,8 +100,7 @@ class InDoubtTake:
         return None
 
     async def _share(self, attempt: int) -> PutResult | Failure | None:
-        """Complete the removal, and return the data that no other client has received. None means that this attempt has
-        failed."""
+        """Complete the removal, and return the data that no other client has received. None: try again."""
         if self._is_abandoned() or (self._removal and not await self._remove()):
             return None
         completions, placement = self._completions, self._node.view.placement_of(self._key)
@@ -127,15 +125,14 @@ class InDoubtTake:
         return self._request.changes[0].action == EXCHANGE and self._has_left()
 
     def _possible_replicas(self) -> tuple[int, ...]:
-        """Every member since the request began, if this node may have missed a ring with other replicas."""
+        """Every member since the request began, if this node may have missed a ring that had other replicas."""
         before, now = self._ring, self._node.view.ring
         if now.version < before.version + _TWO_PLANS_VERSIONS:
             return ()
         return (*[one.number for one in before.members], *range(before.last_number + 1, now.last_number + 1))
 
     async def _remove(self) -> bool:
-        """Return True once a majority has both the data and its removal. Data that reached them later would
-        reappear."""
+        """Remove the data. True once a majority has both the data and its removal, so it cannot reappear."""
         result = await self._write(self._removal)
         if isinstance(result, Failure):
             return result.kind == "wrong type"  # A client has replaced the key.

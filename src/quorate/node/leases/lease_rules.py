@@ -1,12 +1,12 @@
 """Decides which requests of a write depend on its lease, and how they fail without it.
 
-One write of elements (`node.crdt.operation`) serves several requests. It drops those that are refused here, and
-continues with the others:
+One write of a counter or collection (`node.crdt.operation`) serves several requests. It drops those that are refused
+here, and continues with the others:
 
 - If the key is busy or its replicas are slow, every request that needs a lease is refused.
 - If no majority is reachable, pops, GETDEL, moves, and edits that last-write-wins could lose are refused.
-- A GETSET that turns out to return increments is a read-and-reset, which also needs a majority. With several regions it
-  leaves the write, and returns with a lease in the first region (`node.leases.first_region`).
+- A GETSET that turns out to return increments is a *read-and-reset*, which also needs a majority. With several regions
+  it leaves the write, and returns with a lease in the first region (`node.leases.first_region`).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def refusal_without_lease(node: NodeContext, requests: list[WaitingRequest], fai
 
 
 def takes_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
-    """The requests to refuse if no majority has granted the lease or answered the read, because they take data."""
+    """The pops, GETDELs and moves to refuse if no majority has granted the lease or answered the read."""
     refused = [one for one in requests if _needs_majority(one.request)]
     if not refused:
         return None
@@ -56,7 +56,7 @@ def edits_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
 
 
 def barred_resets(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:
-    """The requests that would return the stored increments, but lack a majority or a lease in the first region."""
+    """The read-and-resets to drop from the write, because they lack a majority or the first region's lease."""
     barred: list[WaitingRequest] = []
     for one in requests:
         changes = one.request.changes
@@ -72,8 +72,7 @@ def barred_resets(placement: Placement, requests: list[WaitingRequest], lacks_ma
 
 
 def end_lease(lease: QuorumLease, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
-    """End the lease after the write is stored. If it was lost before, the requests that needed it get an unknown
-    outcome."""
+    """End the lease after the write. If it was lost earlier, the requests that needed it end as unknown."""
 
     def on_ended(lasted: bool) -> None:
         for one in requests:
@@ -89,6 +88,6 @@ def _edits_string(first: Change) -> bool:
 
 
 def _needs_majority(request: PutRequest) -> bool:
-    """True if `request` takes data, or requeues a member only if that is absent: a stale record would still show it."""
+    """True for a pop or GETDEL, a move, or the conditional return of a popped member, which a stale read would skip."""
     changes = request.changes
     return takes_data(changes) or changes[0].action == LOCK_SOURCE or (request.is_requeue and needs_lease(changes))

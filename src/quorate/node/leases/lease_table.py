@@ -18,8 +18,8 @@ A command that *takes* data (a pop, GETDEL or move) fails without a lease, becau
 With several regions it also needs a lease in the first region (`node.leases.first_region`). So does a *read-and-reset*:
 a GETSET whose reply includes increments. Only its coordinator can tell it from other GETSETs, after the read.
 
-A lease that expires, or whose write fails, may leave a pop or GETDEL in doubt. Later holders then store completion
-records (`node.leases.takes`).
+A lease that expires, or whose write fails, may leave a pop or GETDEL *in doubt*: its data may or may not be removed.
+Later holders then list what they take in *completion records* (`node.leases.takes`).
 
 Grants are kept in memory, so a restarted node grants nothing for `HOLD_MS`.
 
@@ -53,8 +53,8 @@ HOLD_MS: Final = 200
 NEXT_MS: Final = 60
 """How long a refused request keeps its place in the line."""
 FIRST_REGION_ROUND_TRIPS: Final = 8
-"""The round trips added to the timeout of a command that needs a `TAKE` lease: three of its own, and those of earlier
-holders."""
+"""Extra round trips in the timeout of a command that needs a `TAKE` lease: three of its own, and the rest for the
+holders ahead of it."""
 KEPT_MS: Final = 60_000
 """How long a replica remembers an expired grant that no other request takes over."""
 GRANTS_MAX: Final = 100_000
@@ -91,8 +91,7 @@ class Grant:
     """One request for a lease at one replica, which has granted or refused it."""
 
     def __init__(self, member: int, number: int, key: bytes, mode: int, since_ms: int, until: int) -> None:
-        """`since_ms` is the Unix time at which the command began to wait. `until` is the latest HLC time of its
-        write."""
+        """`since_ms`: the Unix time when the command began to wait. `until`: its write's latest HLC time."""
         self.member = member
         self.number = number
         self.key = key
@@ -100,8 +99,7 @@ class Grant:
         self.since_ms = since_ms
         self.until = until
         self.is_target = False
-        """True for the lease on a move's target. After it expires others may go ahead, but only another move takes it
-        over."""
+        """True for a lease on a move's target key. Once expired, it blocks nothing, but only a move revokes it."""
         self.is_granted = False
         self.ends_ms = 0.0
 
@@ -119,7 +117,7 @@ class LeaseTable:
         self.expired_until = 0
         """The fencing time: no holder whose grant was taken over writes with a later HLC time."""
         self._in_doubt: dict[bytes, float] = {}
-        """For each key with a take in doubt, until when it needs completion records. The oldest entry is first."""
+        """For each key with a pop or GETDEL in doubt, until when it needs completion records. Oldest first."""
         self._all_in_doubt_ms = float("-inf")
 
     def grants(self, asked: Grant, hold_ms: float, now_ms: float, round_trip_ms: float = 0.0) -> bool:
@@ -156,15 +154,14 @@ class LeaseTable:
         return grant.is_granted
 
     def needs_completions(self, granted: Grant, now_ms: float) -> bool:
-        """True if an earlier lease may have left a take in doubt, such as one of the same member that never ended."""
+        """True if an earlier lease may have left a pop or GETDEL in doubt, as one that never ended may have."""
         if now_ms < max(self._all_in_doubt_ms, self._in_doubt.get(granted.key, now_ms)):
             return True
         writes = self._by_key.get((granted.key, WRITE)) if granted.mode <= MOVE else None
         return writes is not None and any(one.is_granted and one is not granted for one in writes.values())
 
     def suspect_all(self, since_ms: float) -> None:
-        """Assume that any lease before `since_ms` left a take in doubt, because this replica does not know how they
-        ended."""
+        """Require completion records for all keys, because how leases before `since_ms` ended is unknown here."""
         self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + COMPLETIONS_KEPT_MS)
 
     def _note_in_doubt(self, grant: Grant, now_ms: float) -> None:
@@ -184,7 +181,7 @@ class LeaseTable:
                 found += [one for one in others.values() if not (is_ordered and one.member == asked.member)]
         moves = self._by_key.get((asked.key, MOVE)) if asked.mode == WRITE else None
         if moves and any(one.is_granted and one.member == asked.member for one in moves.values()):
-            # Refused requests wait for the move, which waits for this write.
+            # Skip the line: the refused requests wait for this member's move, and the move waits for this write.
             return [one for one in found if one.is_granted]
         return found
 

@@ -1,4 +1,7 @@
-"""The messages for leases, prepares and completion records."""
+"""Messages for leases, and for *takes*: pops and GETDELs, which must return their data to exactly one client.
+
+The *origin node* is the client's node. A *completion record* lists the data that a command took (`node.leases.takes`).
+"""
 
 from __future__ import annotations
 
@@ -40,25 +43,24 @@ class LeaseAsk(PeerRequest, frozen=True, tag=220):
 
 
 class LeaseEnd(PeerMessage, frozen=True, tag=221):
-    """Ends the lease that the `LeaseAsk` with the id `number` requested. If `id` is 0, the receiver does not reply."""
+    """Ends the lease whose `LeaseAsk` had the id `number`. If `id` is 0, the receiver does not reply."""
 
     id: Count
     number: Count
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     """An HLC time after the sender's write."""
     is_in_doubt: bool = False
-    """True if an origin node may not know whether it received its data (`node.leases.takes`)."""
+    """True if a pop or GETDEL under this lease may have removed data that its client has not received."""
 
 
 class LeaseReply(PeerReply, frozen=True, tag=222):
-    """The status `OK` means that the lease is granted or, after a `LeaseEnd`, was held throughout. `NOT_READY` grants
-    it without a `digest`."""
+    """`OK`: the lease is granted or, after `LeaseEnd`, was held throughout. `NOT_READY`: granted, no `digest`."""
 
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
     """An HLC time after the writes of all earlier holders."""
     digest: Hash = 0
     needs_completions: bool = False
-    """True if an earlier lease may have left a take in doubt (`node.leases.takes`)."""
+    """True if the outcome of an earlier take may be unknown, so the holder must store completion records."""
 
 
 class TakePrepareReply(PeerMessage, frozen=True, tag=229):

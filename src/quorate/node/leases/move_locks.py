@@ -5,8 +5,8 @@ At the source, so do writes that return the value, such as GETSET and SPOP, and 
 and EXPIRE of a collection. All other writes continue. A lock also holds a lease on its key (`node.leases.lease_table`),
 which excludes other coordinators and changes of a string's TTL.
 
-The source's lock is refused without a lease. Its reply has the clock of a record that includes all earlier takes, and
-the move must read at least that.
+The source's lock is refused without a lease. Its reply has the clock of a record that includes all earlier pops and
+moves, and the move must read at least that.
 
 A …STORE command into one of its own sources locks its key as a target (`data.types.in_place`). Its write carries the
 lock's token, and is refused if the lock has expired. The lock cannot expire while that write runs.
@@ -99,7 +99,7 @@ def needs_one_coordinator(request: PutRequest) -> bool:
 
 
 def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
-    """The extra time to allow for `request` because it may need a lease in the first region."""
+    """The extra timeout for a request that may need a lease in another region (`node.leases.first_region`)."""
     changes = request.changes
     if not (
         placement.first_sides
@@ -118,7 +118,7 @@ def may_wait(request: PutRequest) -> bool:
 
 
 class _Lock:
-    """One move's lock on one key, with its leases: one in this region, and for a source one in the first region."""
+    """One move's lock on one key, and its leases. A source may need two (`node.leases.first_region`)."""
 
     def __init__(self, first_region: FirstRegion, key: bytes, change: Change, since_ms: float) -> None:
         node = first_region.grantor.node
@@ -172,14 +172,13 @@ class MoveLocks:
         """The locks by storage key, oldest first."""
 
     def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
-        """Wrap `reply` at the node that sends `request`: it retries while the key is locked, and finds a lock to
-        release."""
+        """Wrap `reply` on the client's node, to retry while the key is locked, or to find the lock to release."""
         if may_wait(request):
             return self._asking_again(request, timeout_ms, reply)
         return self._releasing_anywhere(request, reply) if request.changes[0].action == RELEASE else reply
 
     def _asking_again(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
-        """Wrap `reply` so that the request is repeated while the coordinator tells it to wait."""
+        """Wrap `reply` so that the request is retried as long as the coordinator answers `_WAIT`."""
         ports = self._node.ports
         ends_ms = ports.clock.monotonic_ms() + timeout_ms
 
@@ -222,7 +221,7 @@ class MoveLocks:
         return on_result
 
     def needs_completions(self, key: bytes) -> bool:
-        """True if a move's removal must store a completion record. Without the lock, this node has to assume so."""
+        """True if a move must record what it removes (`node.leases.takes`). Without a lock, assume it must."""
         lock = self._locks.get(key)
         return lock is None or not lock.lease.is_held or lock.lease.needs_completions
 
@@ -231,8 +230,7 @@ class MoveLocks:
         return newest is not None and self._node.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
 
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
-        """Handle `request` if it concerns a lock or must wait for one. Returns False if the caller should write it as
-        usual."""
+        """Handle `request` if it concerns a lock or must wait for one. False: the caller writes it as usual."""
         change, lock = request.changes[0], self._locks.get(key)
         is_held = lock is not None and is_lock_request(request) and lock.token == change.value
         if change.action == RELEASE:
@@ -255,8 +253,7 @@ class MoveLocks:
         return True
 
     def holding(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
-        """Keep the key's lock from expiring during a write that carries its token. Returns the `reply` for that
-        write."""
+        """Keep the lock from expiring during a write that carries its token. Returns that write's `reply`."""
         lock, clock = self._locks[key], self._node.ports.clock
 
         def on_result(result: PutResult | Failure) -> None:
@@ -303,8 +300,7 @@ class MoveLocks:
             on_acquired(None)
 
     def _granted(self, key: bytes, lock: _Lock) -> PutResult | None:
-        """The reply to a lock request, or None if it must first read the replicas or wait for a write that may take the
-        value."""
+        """The reply to a lock request. None if it must first read the replicas, or wait for a running write."""
         if lock.is_source and key in self._node.queues.waiting:
             return None
         if not (lock.is_source and lock.lease.is_held):
@@ -322,8 +318,8 @@ class MoveLocks:
             self._locks.pop(key).release()
 
     def _cannot_be_removed(self, key: bytes) -> Failure | None:
-        """The error if removing the key would need too many observed resets (`node.crdt.sums`). A move must learn that
-        before it copies."""
+        """The error if the key has too many counters to delete safely (`node.crdt.sums`). A move must fail before it
+        copies, not after."""
         storage = self._node.storage
         try:
             record, marker, _ = storage.records.previous(key)

@@ -93,7 +93,7 @@ class OriginNodes:
         self._attempts: dict[OriginNode, _Attempt] = {}
         """The attempts in flight. Each has its own id, so a prepare for an earlier attempt is refused."""
         self._clients: dict[OriginNode, HasLeft] = {}
-        """For each ticket, a test of whether its client has disconnected."""
+        """For each request that `attend` has registered, a function that is True once its client has left."""
         dispatch = node.peers.dispatch
         dispatch.register({TakePrepare: self._on_prepare, TakePrepareReply: dispatch.on_reply})
 
@@ -114,11 +114,8 @@ class OriginNodes:
         return replace(request, origin_node=ticket), close
 
     def open(self, asked: PutRequest, reply: PutReply, timeout_ms: int) -> tuple[PutRequest, PutReply]:
-        """Begin an attempt. Returns `asked` with the attempt's id, and a `reply` that resolves an unknown outcome if it
-        can.
-
-        A request that is repeated within an attempt keeps its id.
-        """
+        """Begin an attempt, unless `asked` already belongs to one. Returns the request with the attempt's id, and a
+        `reply` that tries to resolve an unknown outcome."""
         if asked.origin_node in self._attempts or not self._needs_prepare(asked):
             return asked, reply
         has_left = _never if asked.origin_node is None else self._clients.get(asked.origin_node)
@@ -148,8 +145,7 @@ class OriginNodes:
         return request.origin_node in self._attempts and takes_data(request.changes)
 
     def accept(self, origin_node: OriginNode, prepared: Prepared) -> bool:
-        """Accept a prepare. Returns False if the client has its reply or has disconnected, so that nothing may be
-        taken."""
+        """Accept a prepare. False if the client has its reply or has disconnected: nothing may be removed."""
         attempt = self._attempts.get(origin_node)
         if attempt is None or attempt.has_left():
             return False

@@ -1,7 +1,7 @@
 """The quorum lease: `QuorumLease` acquires and ends it, and a `Grantor` on each replica grants it.
 
-Writes, moves, changes of a TTL and takes across regions all use this one lease, with different modes and replicas.
-`node.leases.lease_table` explains its guarantees.
+Edits, moves, changes of a TTL and *takes* (pops, GETDEL) all use this lease; `node.leases.lease_table` explains its
+guarantees. A take is *in doubt* if it may have removed data that its client has not received (`node.leases.takes`).
 
 Grants carry the replicas' digests. If those agree, the holder needs no read, so a lease usually adds no round trip. A
 lease that ends before it expires was held throughout. Otherwise the holder asks the replicas whether it was.
@@ -36,8 +36,7 @@ ASK_AGAIN_MS: Final = 5
 REFUSED_WAIT_MS: Final = 20
 """How long to wait for the other replicas after one has refused the lease."""
 SILENT_ROUNDS_MAX: Final = 2
-"""After this many unanswered rounds, a write with w=1 continues without a lease. One round can pass while this node is
-paused."""
+"""After this many unanswered rounds, a w=1 write goes on without a lease. A local pause can cost one round."""
 CONNECTING_MS: Final = 600
 """A restarted node waits this long for its peers before it continues without a lease."""
 
@@ -69,7 +68,7 @@ Sides = Sequence[tuple[int, ...]]
 def no_majority_to_take(
     node: NodeContext, replicas: tuple[int, ...], where: str = "", is_reset: bool = False
 ) -> Failure:
-    """The error for a take or a read-and-reset that cannot reach a majority of `replicas`."""
+    """The error for a take, or a counter's GETSET (`is_reset`), that cannot reach a majority of `replicas`."""
     text = f"this command needs a majority of the key's replicas{where}, or {_NOT_RESET if is_reset else _NOT_TAKEN}"
     return node.peers.failure("unavailable", text, [one for one in replicas if not node.peers.usable(one)])
 
@@ -83,8 +82,7 @@ def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -
 
 
 def region_replicas(placement: Placement) -> Sides:
-    """The replica sets that grant this region's leases. Each ring shares a set with the next, so their majorities
-    overlap."""
+    """The replica sets that grant this region's leases. Successive rings share a set, so majorities overlap."""
     return placement.sides if placement.sides and not placement.hands_over else (placement.read_replicas,)
 
 
@@ -125,7 +123,7 @@ class Grantor:
         if node.read_only_mode.reason or not node.view.serves:
             return LeaseReply(number, _REFUSED)
         if (key[0] << 8 | key[1]) in node.bootstrap.held_back:
-            return LeaseReply(number, _REFUSED)  # This replica would refuse the write.
+            return LeaseReply(number, _REFUSED)  # This replica may hold deleted values, and would refuse the write.
         asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
         node.storage.hybrid_clock.observe(asked_time, node.ports.clock.wall_ms())
         now_ms = node.ports.clock.monotonic_ms()
@@ -142,8 +140,7 @@ class Grantor:
         return LeaseReply(number, _OK, time, digest, self._needs_completions(asked, now_ms))
 
     def _needs_completions(self, granted: Grant, now_ms: float) -> bool:
-        """True if the holder must store completion records. A new or restored replica knows nothing of earlier
-        leases."""
+        """True if an earlier take may be in doubt. A new or restored replica cannot tell, so it assumes so."""
         node = self.node
         self._table.suspect_all(node.bootstrap.bootstrapped_ms)
         if self._moved_version != node.view.moved_version:
@@ -213,11 +210,11 @@ class QuorumLease:
         self._is_ending = False
         self._is_invalid = False
         self._insists = False
-        """True after replicas were too slow for a write that needs them anyway."""
+        """True once a write with w>1 has timed out on slow replicas. It then keeps asking, even suspected ones."""
         self._ends_ms = self._asked_ms = 0.0
         self._hold_ms = self._version = self._until = self._after = self._contact_ms = self._silent_rounds = 0
         self._time = 0
-        """The HLC time of the last request. Each replica that received it has a later clock."""
+        """The HLC time of the last request. Each replica that received it has advanced its clock past it."""
         self._id = 0
         """The id of the request in flight."""
         self._number = 0
@@ -232,11 +229,8 @@ class QuorumLease:
     # Acquiring the lease.
 
     def acquire(self, timeout_ms: int, done: Callable[[], None]) -> None:
-        """Call `done` when the lease is held, or has been refused. At least a third of `timeout_ms` remains for the
-        command.
-
-        A lease that is already held is released, and requested again for longer.
-        """
+        """Call `done` when the lease is held or refused, within two thirds of `timeout_ms`. A lease that is already
+        held is released, and requested again for longer."""
         if self.is_held:
             self._least_ms = 2 * self._hold_ms
         self._give_back(self._asked)
@@ -309,7 +303,8 @@ class QuorumLease:
             return
         peers, waited_ms = self._node.peers, self._age_ms()
         peers.detector.on_answer(member, waited_ms)
-        if self._is_ending or waited_ms < self._hold_ms:  # A later grant may follow another holder's whole lease.
+        # Ignore a grant that arrives after the lease's duration: another holder may have come and gone.
+        if self._is_ending or waited_ms < self._hold_ms:
             self._note(member, message)
             self._judge()
 
@@ -399,11 +394,8 @@ class QuorumLease:
     # Using the lease.
 
     def agreed_digest(self, r: int) -> int:
-        """The digest of this node's record, if the grants show that `r` replicas hold it; otherwise `NO_PREVIOUS`.
-
-        This works only if one other replica completes the majority. With more, the first grants can predate the last
-        write.
-        """
+        """The digest of this node's record if the grants show that `r` replicas hold it, else `NO_PREVIOUS`. With more
+        than two grants it is never known, because the first ones can predate the last write."""
         own, granted = self._node.ports.number, self._granted
         if not self.is_held or own not in granted or len(self._sides) > 1 or not r <= len(granted) <= 2:
             return NO_PREVIOUS

@@ -1,4 +1,4 @@
-"""Requeues the members of a failed pop from a node that may not store their key.
+"""Puts back popped members that their client did not receive, from a node that cannot store their key.
 
 Such a node is outside the bucket's regions, has no replica of a `strict` bucket, or has a failed disk. It must not
 forward the write: if that got no answer, a retry could follow another client's pop, and deliver a member twice.
@@ -49,7 +49,7 @@ class Requeuer:
             request = replace(request, expiry_ms=clock.wall_ms() + ttl_ms)
         members, ttl = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
         kept = self._node.storage.hints.in_memory
-        # Keep the key's tombstones from being collected, or a retry could bring back members that were popped since.
+        # Block the purge of the key's tombstones, or a retry could bring back members that were popped since.
         kept[key] += 1
         self._in_flight += 1
         try:
@@ -70,7 +70,7 @@ class Requeuer:
             body = body or self._record(request)
             placement = view.placement_of(key)
             if body and await self._send(key, body, placement.other_read_replicas):
-                for write_replicas in placement.far:  # Anti-entropy makes up for a failure.
+                for write_replicas in placement.far:  # If this fails, anti-entropy delivers the record.
                     await self._send(key, body, write_replicas)
                 return True
             if not self._may_go_on(began_ms):
@@ -83,7 +83,7 @@ class Requeuer:
         return self._node.ports.clock.monotonic_ms() - began_ms < most_ms
 
     def _record(self, request: PutRequest) -> bytes:
-        """Encode the members as a record of a new actor. The result is empty if no actor is available yet."""
+        """Encode the members as a record by a new actor. Empty if the node cannot create an actor yet."""
         node = self._node
         try:
             actor = node.storage.epochs.mint()

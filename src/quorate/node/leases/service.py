@@ -12,7 +12,7 @@ from quorate.node.leases.requeue import Requeuer
 
 
 class Leases:
-    """One node's state for leases, move locks and takes. Creating it registers the handlers of their messages."""
+    """One node's state for leases, move locks and pops. Creating it registers their message handlers."""
 
     def __init__(self, node: NodeContext) -> None:
         self.node = node

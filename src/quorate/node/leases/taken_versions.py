@@ -1,4 +1,7 @@
-"""Determines which stored versions each request of a write takes (`node.leases.takes`)."""
+"""Determines which stored versions each request of a write *takes*: removes, and returns or moves elsewhere.
+
+`node.leases.takes` uses the result. An *event* is one write, and a *shard* is one actor's part of a counter.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +34,7 @@ def hands_out(changes: Sequence[Change]) -> bool:
 
 
 def shows_increments(event: ElementEvent) -> bool:
-    """True if the string that `event` has read includes increments that were not reset. A non-numeric string hides
-    them."""
+    """True if the value that `event` has read includes increments. A non-numeric string hides them."""
     if not without_reset_increments(elements_of(event.found.elements, COUNTER), event.resets):
         return False
     return all(number_of(one.value) is not None for one in event.found.siblings[-1:])
@@ -53,7 +55,7 @@ class Takings:
     """Tracks what the requests of one event take from `record`. Create it before they are applied."""
 
     def __init__(self, event: ElementEvent, record: Record | None, precomputed: Sequence[VersionRange] | None) -> None:
-        """`precomputed` are the versions that an incremental write has found beforehand."""
+        """`precomputed` are the removed versions, if a long write has already found them (`node.pages.long_writes`)."""
         self._event = event
         self._clock = {} if record is None else record.clock
         self._precomputed = precomputed
@@ -64,8 +66,8 @@ class Takings:
         self._is_cleared = False
 
     def next(self, changes: tuple[Change, ...], outcomes: Sequence[Outcome]) -> tuple[Take, bool]:
-        """Return what the next request takes, and whether that is vague (`CompletionRecord.is_vague`). Call it in
-        order, for each request that was not refused."""
+        """Return what the next request takes, and True if it may take more than that. Call it in order, for each
+        request that was not refused."""
         first, was_cleared = changes[0], self._is_cleared
         self._is_cleared |= first.action in (CLEAR, EXCHANGE, PATCH)
         if not hands_out(changes):
@@ -80,7 +82,7 @@ class Takings:
         if first.action == REMOVE and (was_cleared or self._gone):
             found = [replace(one, is_handed_out=not was_cleared and one.name not in self._gone) for one in found]
         ranges = tuple(found)
-        if self._precomputed is None:  # An incremental write is its event's only request.
+        if self._precomputed is None:  # A precomputed write has no further requests.
             self._gone.update([one.name for one in ranges])
         return Take(ranges), False
 

@@ -1,7 +1,8 @@
-"""Describes what a command takes from a key, and decides which client gets data that two commands have taken.
+"""Decides which client gets data that two commands have *taken*: removed from a key in order to return it.
 
-A record does not show which write removed a value. So if a pop or GETDEL gets no answer, its origin node cannot tell
-whether a later holder of the lease missed the removal, and returned the same data. *Completion records* decide that:
+A record does not show which write removed a value. So if a pop or GETDEL gets no answer, it is *in doubt*: the client's
+node, or *origin node*, cannot tell whether a later holder of the lease missed the removal, and returned the same data.
+*Completion records*, which list the versions that a command took, decide that:
 
 - After a lease that may have left a take in doubt, each command that takes or edits data stores a completion record on
   a majority of the replicas before it replies.
@@ -38,8 +39,7 @@ from quorate.node.requests import OriginNode
 from quorate.storage.element_types import ObservedReset
 
 COMPLETIONS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
-"""For this long after a lease in doubt, later holders store completion records. Replicas keep each record for as
-long."""
+"""How long replicas keep a completion record, and how long holders store them after a take in doubt."""
 RANGES_MAX: Final = 4 * CHANGES_MAX
 
 
@@ -80,16 +80,14 @@ def removal_of(take: Take) -> tuple[Change, ...]:
 
 
 def is_known(take: Take, clock: VersionVector) -> bool:
-    """True if a record with this clock has seen every version in `take`. Removing a version that it has not seen leaves
-    no trace."""
+    """True if `clock` covers every version in `take`. Removing a version that it does not cover has no effect."""
     if take.string:
         return descends(clock, seen.decode(take.string).clock)
     return all(covers(clock, one.source, one.end) for one in take.ranges)
 
 
 def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) -> list[CompletionRecord]:
-    """The completion records of other requests than `origin_node`, without those that a later attempt has
-    superseded."""
+    """The completion records of all requests except `origin_node`, each from its latest attempt."""
     latest: dict[OriginNode, CompletionRecord] = {}
     others = []
     for completion in completions:
@@ -106,8 +104,7 @@ def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) 
 def share_of(
     changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[CompletionRecord]
 ) -> tuple[tuple[Outcome, ...] | None, tuple[VersionRange, ...]]:
-    """Subtract what `rivals` have returned from a take. Returns the remaining outcomes, or None if nothing remains, and
-    their versions."""
+    """The outcomes (None: nothing is left) and versions of `take`, minus what `rivals` have returned."""
     own = _by_name([one for one in take.ranges if one.is_handed_out])
     theirs = _by_name([one for completion in rivals for one in completion.ranges if one.name in own])
     left = {name: _without(ranges, theirs.get(name, [])) for name, ranges in own.items()}

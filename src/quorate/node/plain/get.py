@@ -25,12 +25,10 @@ from quorate.storage.envelope import digest_of
 
 
 def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) -> GetResult:
-    """What a client sees of the record under the storage key `key`.
-
-    Clients compare the contexts of a register, so those leave out `Context.shown`, which only second rounds need.
-    """
+    """The get result for `record`. In a `conflicts=none` bucket (`serialised`), clients compare contexts, so those omit
+    `Context.shown`."""
     name = key_hash(key)
-    if record is not None and not record.elements:  # The same as `got`, in compiled code.
+    if record is not None and not record.elements:  # Inlines `node.store.got`, which is not compiled.
         context = context_of(record, name) if serialised else client_context(record, name)
         return GetResult(context, live_siblings(record, now_ms))
     return got(record, name, now_ms, not serialised)
@@ -48,7 +46,7 @@ def without_unread(node: NodeContext, key: bytes, record: Record | None, result:
 
 
 def _may_hide_expired(record: Record, result: GetResult) -> bool:
-    """A quick test, which is False for the usual records without looking at each element."""
+    """A quick test for whether `result` may omit expired values of `record`. It avoids a scan of the elements."""
     elements = record.elements
     if len(elements) < 2:
         return len(result.siblings) < len(record.siblings)
@@ -74,11 +72,11 @@ class ExtendedGet(GetOperation):
         super().__init__(node.parts, node.coordinator.restart_get, bucket, placement, key, r, timeout_ms, outcomes)
         self.node = node
         self._checked_digest = ABSENT_DIGEST
-        """The digest of the last record whose retries the members were asked about."""
+        """The digest of the last record that `_checks_retries` has asked the other members about."""
         self._is_checking = False
 
     def take_over(self, number: int, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
-        """Continue a get that leaves its batch, which has read `body` here and has asked `member`."""
+        """Continue a batched get on its own. The batch has read `body` locally, and has asked `member`."""
         self.id, self.version, self.reply = number, version, reply
         own = self.node.ports.number
         self.unasked = [other for other in self.awaited + self.unasked if other not in (own, member)]
@@ -104,27 +102,27 @@ class ExtendedGet(GetOperation):
         )
 
     def _without_late_retries(self, record: Record) -> Record:
-        """Apply last-write-wins and this node's deduplication entries. Read repair spreads the latter's effect."""
+        """Apply last-write-wins, and hide retries of replaced puts (`node.retries.deduplication`)."""
         storage, bucket = self.node.storage, self.bucket
         if bucket.shows_one:
             record = storage.values.resolved(record)
         try:
             shown = storage.deduplication.applied(self.key, record, bucket.last_write_wins)
         except StorageError:
-            return record  # The other members are asked.
+            return record  # `_checks_retries` can still ask the other members.
         if shown is not record:
             self.merged = encode_record(shown)
             self.digest = digest_of(self.key, self.merged)
         return shown
 
     def _checks_retries(self, record: Record) -> bool:
-        """True if the reply waits until the members have said whether a retry in `record` was already replaced."""
+        """True if the reply must wait for the members to report whether a retry in `record` was replaced."""
         late_attempts = self.node.late_attempts
         is_new = not self._is_checking and self._checked_digest != self.digest
         if is_new and late_attempts.must_ask(self.key, record):
             self._checked_digest, self._is_checking = self.digest, True
             question, left_ms = question_about(self.key, record), self._remaining_ms()
-            scheduler = self.node.ports.scheduler  # The answers must not come before this get waits.
+            scheduler = self.node.ports.scheduler  # Ask later, or the result could arrive before this get waits.
             scheduler.call_soon(lambda: run(late_attempts.ask(question, left_ms), self._on_retries_checked))
         return self._is_checking
 

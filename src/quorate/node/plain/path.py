@@ -36,7 +36,7 @@ from quorate.node.retries import ended_retries, repeat_reads, repeats
 
 
 class PlainPath(Path):
-    """Adds batches, the detection of retries and second rounds. Every put that it gets is a `PlainPut`."""
+    """Adds batching, the detection of retries, and `second_round`. Every put here is a `PlainPut`."""
 
     def __init__(
         self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
@@ -63,7 +63,7 @@ class PlainPath(Path):
             super().coordinate_put(put)
 
     def _asks_others_first(self, put: PlainPut, request: PutRequest) -> bool:
-        """True if the put continues later, because this node cannot tell alone whether it is a late retry."""
+        """True if the put must wait for other nodes, which may hold an earlier attempt or data its context needs."""
         node, repeated = self.node, request.repeated
         if (repeated or _may_lack_parts(request)) and repeats.needs_read(node, put.placement, put.key, request):
             then = partial(self._resume, put)
@@ -110,7 +110,7 @@ class PlainPath(Path):
         return made
 
     def _on_error(self, put: Put, error: CallerError | Overloaded | StorageError) -> None:
-        """A put that replaces a large collection needs long preparation. It runs in steps, and the put starts again."""
+        """If replacing a large collection needs a long scan, run that scan in steps and then restart the put."""
         if not isinstance(error, LongSelection):
             super()._on_error(put, error)
             return

@@ -1,7 +1,7 @@
 """The put of a full node. W acknowledgements are not always enough for its reply.
 
-It may also wait for replicas that know what it has to replace (`second_round`), for the replicas that must store a
-removal (`node.tombstones.witnesses`), or for other regions.
+Replicas may report *conflicts*: older versions that the put missed, and must replace in a `second_round`. It may also
+wait for other regions, or for the replicas that must store a removal (`node.tombstones.witnesses`).
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def lacks_replica(node: NodeContext, placement: Placement) -> Failure:
 
 
 def element_coordinator(node: NodeContext, placement: Placement) -> int:
-    """The other replica that coordinates the key's writes of elements, or 0 if this node does."""
+    """The replica that coordinates the key's counter and collection writes, or 0 if that is this node."""
     first = node.peers.in_order(placement.read_replicas)[:1]
     return first[0] if first and first[0] != node.ports.number else 0
 
@@ -80,15 +80,14 @@ class ExtendedPut(PutOperation):
         """How many nodes with the record are bootstrapping, and may lack the versions that it has to replace."""
         self.witnesses: Witnesses | None = None
         self.element_coordinator = 0
-        """The replica that coordinates the elements which this put replaces. The reply waits for it unless it is
-        slow."""
+        """The replica that coordinates the collection this put replaces. The reply waits for it unless it is slow."""
         self.push: PagesPush | None = None
-        """The new pages of the record."""
+        """The new pages of a large collection, which are sent with the record."""
         self._regions_awaited = len(record.placement.far) if record.bucket.every_region else 0
         self._regions_missed = 0
 
     def take_over(self, number: int, version: int, acknowledged: list[int]) -> None:
-        """Continue a put that leaves its batch. If it has its quorum, the batch has already replied."""
+        """Continue a batched put on its own. If it has its quorum, the batch has already replied."""
         table = self.node.peers.requests
         table.close(self.id)
         self.id, self.version = number, version
@@ -125,7 +124,7 @@ class ExtendedPut(PutOperation):
         super()._on_status(member, status, message)
 
     def _defers(self, member: int, message: Conflict) -> bool:
-        """Called for a conflict that carries a record. True if it is delivered again when its pages are here."""
+        """True if the conflict's record has pages that must be fetched first. `message` is then delivered again."""
         return False
 
     def on_silent(self, member: int) -> None:
@@ -166,7 +165,7 @@ class ExtendedPut(PutOperation):
         raise NotImplementedError
 
     def _awaits_replica(self, even_suspected: bool) -> bool:
-        """True if a replica that may know what this put has to replace has yet to answer."""
+        """True if a replica has yet to answer. It may hold versions that this put must replace."""
         node, write_replicas = self.node, self.placement.write_replicas
         return any(
             member in write_replicas and member != node.ports.number and (even_suspected or node.peers.usable(member))
@@ -174,7 +173,7 @@ class ExtendedPut(PutOperation):
         )
 
     def _is_complete(self) -> bool:
-        """True if the put has reached all regions that it must, and would have heard of every earlier strict put."""
+        """True if the put has reached all required regions, and its quorum overlaps every earlier strict put's."""
         if self._regions_awaited or self._regions_missed:
             return False
         if not self.uncertain_copies or not self.plan.strict:

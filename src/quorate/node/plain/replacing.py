@@ -1,4 +1,4 @@
-"""Runs the second round of a put that has to replace versions which its coordinator did not hold (`second_round`).
+"""Runs a put's *second round*: another write, which replaces versions its coordinator had missed (`second_round`).
 
 The put is already stored by then, so every failure means "unknown".
 """
@@ -46,7 +46,7 @@ class PlainPut(Put):
         self.has_caught_up = has_caught_up
         """True if the coordinator has already read the other replicas for this put."""
         self.first_round: FirstRound | None = None
-        """Set if this is a second round."""
+        """The outcome of the first round, if this put is the second."""
         self.witnesses: Witnesses | None = None
 
 
@@ -60,7 +60,7 @@ class ReplacingPut(ExtendedPut):
         return ReplacingPut(self.node, record, plan, w, timeout_ms, self.result, self.reply)
 
     def _defers(self, member: int, message: Conflict) -> bool:
-        """Start fetching the reported collection, but count the reply now, or a fallback could take its place."""
+        """Start fetching the reported collection. Count the reply now, or a fallback could replace this replica."""
         copy = record_of_peer(message.held)
         if not copy.elements or not all(isinstance(element.value, Paged) for element in copy.elements):
             raise PeerError("a peer reported a conflict with a record that has more than trees")
@@ -68,7 +68,7 @@ class ReplacingPut(ExtendedPut):
         return False
 
     def _begin_second_round(self, body: bytes, left_ms: int) -> None:
-        """Begin as soon as this node has the pages of the collections that the put replaces."""
+        """Begin the second round once this node has the pages of the large collections that the put replaces."""
         node, sent, clock = self.node, decode_record(body), self.node.ports.clock
         reported = joined(sent, [message.others for message in self.conflicts])
         copies = [decode_record(message.held) for message in self.conflicts if message.held]
@@ -96,7 +96,7 @@ class ReplacingPut(ExtendedPut):
 
 
 def joined(sent: Record, reports: list[Context]) -> Context:
-    """Merge the replicas' reports. The put's own id forbids its second round, so other ids must not push it out."""
+    """Merge the replicas' reports. Never truncate the put's own id from `ended`: it cancels the second round."""
     reported, operation = reduce(join_contexts, reports), sent.siblings[0].operation
     if operation not in reported.ended and any(operation in report.ended for report in reports):
         return replace(reported, ended=(operation, *reported.ended))

@@ -1,4 +1,4 @@
-"""Rewrites a plain put for a key that holds a collection, or for a bucket that is changing its kind."""
+"""Rewrites a put of a whole value if its key holds a collection, or its bucket's `conflicts` is changing."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _WOULD_REVIVE: Final = (
 
 
 def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
-    """Rewrite a SET or DEL of a counter or collection for the merging path, which orders it with the increments."""
+    """Rewrite a SET or DEL of a counter or collection for `node.crdt.path`, which orders it with the increments."""
     changes = [Change(CLEAR, b"")]
     if not request.delete:
         changes.append(Change(EXCHANGE, b"", request.value))
@@ -29,10 +29,8 @@ def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
 
 
 def converted(body: bytes, now_ms: int) -> bytes:
-    """Convert a put's record while its bucket changes its kind, because the conversion may have passed this key.
-
-    Raises `Overloaded` if that would bring back expired elements. Only the merge of all replicas may drop those.
-    """
+    """Convert a put's record for the bucket's new `conflicts`, because the background scan may have passed this key.
+    Raises `Overloaded` if that would bring back expired elements, which only a merge of all replicas may drop."""
     record = settled(decode_record(body), "siblings", now_ms)
     if revives_elements(record, now_ms):
         raise Overloaded(_WOULD_REVIVE, 1_000)

@@ -1,22 +1,21 @@
-"""Decides when a put that must replace everything needs a second round, and what replicas report for it.
+"""Decides when a put needs a *second round*: another write, which replaces values that its coordinator had missed.
 
-A put without a context, and every put under last-write-wins, must replace all acknowledged values, even those that its
-coordinator lacks. With W + W > N, one of the W nodes that acknowledge the put holds each of them. That node stores the
-put, and replies `Conflict` with what stands beside it or has beaten it. Before it answers the client, the coordinator
+A put without a context, and every put under last-write-wins, must replace all acknowledged values. With W + W > N, one
+of the W nodes that acknowledge the put holds each of them. That node stores the put, and replies `Conflict` with the
+versions that remain beside it, or have won over it by a later timestamp. Before it answers the client, the coordinator
 then sends one of these (`replacing`):
 
 - *The same write with a larger clock*, if it is later than all that was reported.
-- *A new write*, later than all of that, with the next counter of the put's block (`version_vectors.BLOCK`). The first
-  one may have lost by time, and would count as overwritten if it were sent again. A put also becomes a new write if it
-  has more operations to end.
+- *A new write* with a later time and the put's next counter (`version_vectors.BLOCK`), because the first may have lost
+  by timestamp and count as overwritten. The same applies if it must *end* more operations, that is, hide their other
+  attempts (`node.retries.attempts`).
 - *Only the larger clock*, if a later write has replaced the put since. If that write is earlier than the reported
-  values, or the put has merely lost by time, the put is written again.
-- *Nothing*, if a write has ended another attempt at the put, or a node held it beside elements that may be newer. Its
-  outcome is then unknown, as it is if the second round fails.
+  values, or the put has merely lost by timestamp, the put is written again.
+- *Nothing*, if a write has ended another attempt at the put, or a node held it beside collection elements that may be
+  newer. Its outcome is then unknown, as it is if the second round fails.
 
-A new write keeps the put's id (`name_of_put`). Commands that read or take a value end that id, so they hide the new
-write in whatever order the two arrive. A second round never speaks for another put, which may have been replaced
-elsewhere.
+A new write keeps the put's id (`name_of_put`). Commands that read or remove a value end that id, so they hide the new
+write in whatever order the two arrive. A second round never rewrites another put, which may be replaced elsewhere.
 
 A write is only ever replaced by a later one, so two puts cannot remove each other. One second round is enough: what W
 nodes did not hold in the first was not acknowledged when the put began, and is concurrent with it. For the same reason,
@@ -26,8 +25,7 @@ A replica may get the put from others first, and then hold elements beside it. I
 the coordinator knew all that the replica knew before (`node.crdt.arrivals`). A write of elements that has not read
 first gets a `Conflict` too, with the replica's former record (`node.crdt.operation`).
 
-Usually a replica holds exactly what the coordinator built on, and all this costs nothing. Rejected: reading before each
-put without a context, which costs a round trip and still races.
+Rejected: reading before each put without a context, which costs a round trip and still races. Conflicts are rare.
 """
 
 from __future__ import annotations
@@ -48,11 +46,10 @@ from quorate.storage.element_types import CONTEXT_MARKS_MAX
 
 
 def beside(own: Sibling, record: Record, last_write_wins: bool, elements_follow: bool) -> Context | None:
-    """The context of what stands in `record` beside the put `own`, or has beaten it. None if the put has nothing more
-    to replace.
+    """The context of the versions in `record` that the put `own` must still replace, even those with later timestamps.
 
-    That includes a put which a writer has seen and replaced. `elements_follow`: the elements are newer than `own`, and
-    stay.
+    None if there are none, or if a writer has seen and replaced the put. With `elements_follow`, the elements are newer
+    than `own`, and stay.
     """
     others = [sibling for sibling in record.siblings if sibling.dot != own.dot]
     if not others and own in record.siblings and elements_follow:
@@ -84,11 +81,10 @@ def told(
     held: Record,
     known_before: VersionVector | None = None,
 ) -> Told | None:
-    """What a replica must report to the writer of `own`, after merging it into its record `held`. None if there is no
-    conflict.
+    """What a replica reports to the writer of `own` after merging it into its record `held`, or None if nothing.
 
-    `flags` are the write's, and `body` is `held`, encoded. `known_before` is the replica's clock when it first heard of
-    the put, or None if that is unknown.
+    `flags` are the write's, and `body` is `held`, encoded. `known_before` is the replica's clock from before the put
+    first reached it, or None if that is unknown.
     """
     if flags & FLAG_CHANGES_ELEMENTS:
         return None if merged is own and not _drops_a_ttl(own, held) else (context_of(merged), body)
@@ -103,8 +99,7 @@ def told(
     if others is None:
         return None
     if has_names(merged.elements) and _may_be_built_on(put, held, last_write_wins):
-        # Coordinators of every release give up when they see the put's own id, even if it is 0. So this entry is never
-        # stored.
+        # Listing the put's own id, even 0, makes a coordinator of any release give up. The entry is never stored.
         others = replace(others, ended=latest_of((*others.ended, put.operation)))
     return others, b""
 

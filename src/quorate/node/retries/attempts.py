@@ -1,6 +1,6 @@
 """Makes several attempts at one write count as one.
 
-A retry through another coordinator, or a put's second round, stores the same write under another dot, so version
+A retry through another coordinator, or a `node.plain.second_round`, stores the same write under another dot, so version
 vectors take it for a concurrent one. Attempts therefore share an operation id. A write that replaces one attempt *ends*
 the operation: it lists the id in `Sibling.ended`, and readers ignore the other attempts (`representatives`).
 
@@ -43,8 +43,7 @@ _OPERATION_PREFIX: Final = 0x7A11EE
 
 
 def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
-    """Orders the copies of one value by expiry: first the number of changes, which `kind` counts, then the longer
-    life."""
+    """Orders copies of one value: by how often their expiry was changed (`kind`), then by the later expiry."""
     return (sibling.kind, sibling.expiry_ms == 0, sibling.expiry_ms)
 
 
@@ -105,14 +104,12 @@ def name_of_operation(operation: int) -> int:
 
 
 def as_listed(names: list[int]) -> list[int]:
-    """`names` as they are listed: a dot's name becomes an operation's name, for which even a full list reserves
-    room."""
+    """`names`, with each dot's name hashed again as an operation's name, for which even a full list has room."""
     return [name_of_operation(one) if one >> _NAME_BITS == _DOT_PREFIX else one for one in names]
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
-    """The names of the `siblings` that may still get a second round or a retry. A write that builds on them ends
-    these."""
+    """The names of the `siblings` that may still get another attempt. A write based on them must end these."""
     names = []
     for one in siblings:
         if one.operation and not is_derived(one.operation):
@@ -127,9 +124,9 @@ def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool)
 
 
 def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
-    """`seen`, extended to end the unfinished puts whose values its client has read."""
+    """`seen`, extended to end the puts that its client has read, if they may still get another attempt."""
     siblings, known = ([], {}) if record is None else (record.siblings, record.clock)
-    # Otherwise, a value that is gone here was replaced by a write with a context, which has already ended it.
+    # Without these, a missing value was replaced by a write with a context, which has already ended it.
     may_have_lost = last_write_wins or any(one.kind & BLIND or one.kind == TOMBSTONE for one in siblings)
     names: list[int] = []
     lacks_one = False
@@ -151,7 +148,7 @@ def _is_recent(time: int, now_ms: int) -> bool:
 
 
 def is_derived(operation: int) -> bool:
-    """True for a name or a time, and False for an id that a client has chosen."""
+    """True for a name or a retry's time (`retention`), and False for an id that a client has chosen."""
     return operation >> _NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX) or is_time(operation)
 
 
@@ -223,7 +220,7 @@ def ends_among(ender: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
 
 
 def has_lost(record: Record, operation: int) -> bool:
-    """True if `record` holds the write `operation` only as a loser, and no write has replaced it."""
+    """True if the write `operation` has only lost by timestamp (`node.versions.losers`), and is not ended."""
     if not has_loser(record.siblings) or has_operation(record, operation) is None:
         return False
     return not has_ended(record, operation) and all(

@@ -1,7 +1,8 @@
 """Keeps a replaced put from returning through a late attempt, after the key's list has dropped its id.
 
 A retry or a second round can wait on one side of a partition, while the other side replaces the first attempt. That
-write lists the put in `Sibling.ended`, but later writes push it out of the list.
+write *ends* the put: it lists the put's id, or a hash of it called its *name*, in `Sibling.ended`, which hides other
+attempts. But later writes push it out of that list.
 
 So each node that stores such a write also stores *deduplication entries*, outside the record (`deduplication_store`).
 If a later attempt appears beside a full list, the nodes are asked for entries about it (`late_attempts`). Its name then
@@ -102,7 +103,8 @@ def attempts_in_doubt(record: Record) -> list[Sibling]:
     unlisted = [one for one in later if not has_ended(record, one.operation)]
     if len(unlisted) == len(later):
         return later
-    shown = {one.operation for one in representatives(siblings)}  # A loser's list hides nothing.
+    # The list of a sibling that lost under last-write-wins hides nothing.
+    shown = {one.operation for one in representatives(siblings)}
     return [one for one in later if one in unlisted or one.operation in shown]
 
 
@@ -125,8 +127,7 @@ def covered(entries: list[DeduplicationEntry], clock: VersionVector) -> list[Ded
 def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) -> Record:
     """`record`, with the names of ended attempts put back into its full lists. The same object if nothing changes.
 
-    The record does not show which sibling descends from the write that ended an attempt, so every candidate gets the
-    name.
+    It is unknown which sibling descends from the write that ended an attempt, so every candidate gets the name.
     """
     ended_at: dict[int, int] = {}
     for attempt in attempts_in_doubt(record):
@@ -151,5 +152,5 @@ def _naming(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
     names = [name_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
     names = [name for name in names if name not in ended]
     if names and is_time(ended[-1]):
-        names.append(ended[-1])  # A long list must end with its time.
+        names.append(ended[-1])  # The time of the last retry must stay last (`retention`).
     return replace(sibling, ended=(*ended, *names))

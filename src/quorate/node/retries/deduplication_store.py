@@ -1,7 +1,7 @@
-"""Stores this node's deduplication entries (`deduplication`), and the keys whose records have in-doubt attempts.
+"""Stores *deduplication entries*, each of which says that a write with some id was replaced (`deduplication`).
 
-Both are rows of the META space, written in the batch of their record. So an entry is as durable as the write that made
-it.
+It also lists the keys with *in-doubt attempts*: retries that may belong to such a write. Both are rows of the META
+space, written in the batch of their record, so an entry is as durable as its write.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def _row(key: bytes, operation: int) -> bytes:
 
 
 def entries_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:
-    """The undamaged entries for `operation`, under its id or its name. `read` returns a row of the META space."""
+    """The undamaged entries for `operation`, under its id or the id's hash. `read` returns a META row."""
     found: list[DeduplicationEntry] = []
     for entry in (operation, name_of_operation(operation)):
         if document := opened(read(_row(key, entry)) or b""):
@@ -95,8 +95,7 @@ class DeduplicationStore:
         return next(iter(self._engine.scan(Space.META, ENTRY_ROWS, prefix_end(ENTRY_ROWS))), None) is None
 
     def remove_older(self, time: int, start: bytes, limit: int) -> bytes:
-        """Scan `limit` rows from `start`, and remove those older than the HLC `time`. Returns the next start, or
-        b""."""
+        """Remove the entries older than the HLC `time` among `limit` rows. Returns the next `start`, or b""."""
         self._commits.flush()
         rows = list(islice(self._engine.scan(Space.META, start, prefix_end(ENTRY_ROWS)), limit))
         for row, stored in rows:

@@ -1,7 +1,7 @@
-"""Stops a retry or a second round from overwriting the writes that have replaced its first attempt.
+"""Stops a retry or a `node.plain.second_round` from overwriting the writes that have replaced its first attempt.
 
 A replica can judge that for its own record (`repeats`), but not for a fallback's hint, or for what other nodes report
-before a second round. In those cases the coordinator asks the members for deduplication entries.
+before a second round. In those cases the coordinator asks all members whether it was replaced (`deduplication`).
 """
 
 from __future__ import annotations
@@ -59,8 +59,7 @@ def question_before(
 def unless_ended(
     node: NodeContext, question: Question, timeout_ms: int, reply: PutReply, go_on: Callable[[int], None]
 ) -> None:
-    """Ask `question`, and call `go_on` with the time left. If the write may have been replaced, reply "unknown"
-    instead."""
+    """Ask `question`. Reply "unknown" if the write may have been replaced, else call `go_on` with the time left."""
     clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
 

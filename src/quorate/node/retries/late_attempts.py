@@ -1,9 +1,9 @@
-"""Asks the members whether a retry or a second round was replaced before it arrived (`deduplication`).
+"""Asks the members whether a late *attempt* at a write, such as a retry, was replaced before it arrived.
 
-Any member may have stored the replacing write, as a replica or as a fallback. A request asks the reachable members
-before it uses the attempt. A background task keeps asking about stored records until all members have answered.
-
-Deduplication entries stay for `EXPIRED_KEPT_MS`, and then until all members have twice reported an empty backlog.
+Any member may have stored the replacing write, as a replica or a fallback, and then has a *deduplication entry* for it
+(`deduplication`). A request asks the reachable members before it uses the attempt. A background task keeps asking about
+stored records until all members have answered. Entries stay for `EXPIRED_KEPT_MS`, and then until all members have
+twice reported that they hold no undelivered attempt.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ log = logging.getLogger(__name__)
 _PASS_INTERVAL_MS: Final = 500
 _BACKGROUND_MS: Final = 5_000
 _IDLE_PASSES: Final = 60
-"""How many passes are skipped while the same members stay unreachable."""
+"""How many passes the background task skips while the same members stay unreachable."""
 _COLLECT_INTERVAL_MS: Final = EXPIRED_KEPT_MS // 2
 
 
 class Question(NamedTuple):
-    """Asks whether a write that `clock` covers has ended one of these operations."""
+    """Asks whether a write that `clock` covers has replaced one of the writes with the ids `operations`."""
 
     key: bytes
     clock: VersionVector
@@ -104,19 +104,15 @@ class LateAttempts:
         self._stopped = True
 
     def must_ask(self, key: bytes, record: Record) -> bool:
-        """True if a request must `ask` before it uses `record`.
-
-        Busy keys have second rounds all the time, but only a loss of contact can delay one. So those count only after
-        such a loss.
-        """
+        """True if a request must `ask` before it uses `record`. A `node.plain.second_round` counts only after a loss of
+        contact: busy keys have them all the time, and nothing else can delay one."""
         attempts = attempts_in_doubt(record)
         if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_apart()):
             return False
         return any(map(self._peers.usable, self._unasked(question_about(key, record))))
 
     async def ask(self, question: Question, left_ms: float) -> bool:
-        """Ask the members, and store the entries that arrive within half of `left_ms`. True if all members have
-        answered."""
+        """Ask the members, and store the entries that arrive within half of `left_ms`. True if all answered."""
         key, peers = question.key, self._peers
         members = [one for one in self._unasked(question) if peers.usable(one)]
         work_ms = min(DEDUPLICATION_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))
@@ -138,8 +134,7 @@ class LateAttempts:
         return answered.issuperset(self._view.other_numbers)
 
     async def settled(self, key: bytes, record: Record) -> tuple[Record, bool]:
-        """Ask about `record`. Returns it with ended attempts hidden, and whether that is final. Raises
-        `StorageError`."""
+        """Return `record` with replaced attempts hidden, and whether that is final. Raises `StorageError`."""
         question = question_about(key, record)
         if not question.operations:
             return record, True
@@ -174,7 +169,7 @@ class LateAttempts:
         else:
             self._peers.send(member, DeduplicationReply(message.id, Status.OK, found))
 
-    # The background task for stored records with in-doubt attempts.
+    # The background task for stored records whose attempts may have been replaced.
 
     def _on_key_in_doubt(self) -> None:
         self._has_new_keys = True
@@ -185,7 +180,7 @@ class LateAttempts:
     async def _settle_all(self) -> None:
         missing, idle = self._missing(), 0
         while (self._has_new_keys or self._lacks_answers) and self._may_write():
-            await pause(self._ports, _PASS_INTERVAL_MS)  # The next write to a busy key usually settles it.
+            await pause(self._ports, _PASS_INTERVAL_MS)  # The next write to a busy key usually removes the attempt.
             idle += 1
             if self._has_new_keys or not missing or missing != self._missing() or idle > _IDLE_PASSES:
                 self._has_new_keys, missing, idle = False, self._missing(), 0

@@ -1,4 +1,4 @@
-"""The messages that look up deduplication entries."""
+"""The messages that ask whether a retried write has already been replaced (`node.retries.deduplication`)."""
 
 from __future__ import annotations
 
@@ -34,4 +34,4 @@ class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
 
 
 DeduplicationEntry = tuple[Hash, Actor, Counter, Count]
-"""An ended operation, and the dot and HLC time of the write that ended it (`node.retries.deduplication`)."""
+"""The id of a replaced write, and the dot and HLC time of the write that replaced it."""

@@ -23,10 +23,10 @@ ENDED: Final = (
 FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
 
 AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
-"""The `PutRequest.age_ms` of a retry from the second release's client, which sends no age. It is above all real ages.
+"""The `age_ms` given to retries from release 2's client, which sends no age. It is above all real ages.
 
-Such retries count as made within one call. That release's importer flags every row as a retry, and with an unknown age
-it could never replace a key that was written twice before the node started.
+They count as recent. That release's importer flags every row as a retry, and with an unknown age it could never replace
+a key that was written twice before the node started.
 """
 
 
@@ -55,6 +55,5 @@ def done_before(record: Record, request: PutRequest) -> Sibling | None:
 
 
 def stands_alone(done: Sibling, record: Record) -> bool:
-    """True if the attempt `done` is the record's only current sibling, so that its retry has nothing more to
-    replace."""
+    """True if `done` is the record's only current sibling, so that its retry has nothing more to replace."""
     return len(record.siblings) == 1 or (len(without_losers(record.siblings)) == 1 and not is_loser(done))

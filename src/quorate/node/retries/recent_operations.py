@@ -7,8 +7,9 @@ history:
 - This node has stored every version of the key since the first attempt was sent, and none had the id.
 - The key's latest write is older than the first attempt, by more than the clock skew.
 
-Without proof, the outcome is unknown. The ids are kept in memory, in a new and an old table of bounded size. A restart
-or a full table shortens the time that they cover, which only makes "unknown" more likely.
+A *register*, a key of a `conflicts=none` bucket, lists its latest ids itself. Without proof, the outcome is unknown.
+The ids are kept in memory, in a new and an old table of bounded size. A restart or a full table shortens the time that
+they cover, which only makes "unknown" more likely.
 
 Rejected: storing the ids and their times in each record, which would enlarge every put of the Python client.
 """
@@ -36,7 +37,7 @@ GENERATION_ENTRIES_MAX: Final = 32_768
 _hash: Final = xxh3_64_intdigest
 _DELETE: Final = 1
 _UNLISTED: Final = 2
-"""These two replace a value's digest: for a delete, and for a write that a register no longer lists."""
+"""`_DELETE` and `_UNLISTED` stand in for a value's digest: of a delete, and of a write that a register has dropped."""
 
 
 class RecentOperations:
@@ -47,11 +48,10 @@ class RecentOperations:
         self._skew_ms = skew_ms
         self._grace_ms = grace_ms
         self._ids: dict[int, int] = {}
-        """Maps the hash of a key and an operation id to the digest of the value. The digest is negated for a register's
-        proposal, which may never be decided."""
+        """Maps hash(key, operation id) to the value's digest, negated if consensus may not have accepted it."""
         self._older_ids: dict[int, int] = {}
         self._gaps: dict[int, float] = {}
-        """Maps the hash of a key to the time when a merge last skipped one of its writes."""
+        """Maps a key's hash to when a merge last covered a write that this node never stored, and has no id for."""
         self._older_gaps: dict[int, float] = {}
         self._began_ms = clock.monotonic_ms()
         """The time when the new table was started."""
@@ -119,11 +119,8 @@ class RecentOperations:
         return found < 0 and -found == _digest(request.value, request.delete)
 
     def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
-        """True if this node has stored a write with the id and value of `request`, which has been replaced since.
-
-        It is False if the record lists the id and the request is flagged as a retry: the record alone decides that
-        case.
-        """
+        """True if this node has stored a write with the id and value of `request`, which has been replaced since. False
+        for a flagged retry whose id the record lists, because the record alone decides that case."""
         found = self._value_digest(key, request.operation)
         if found <= 0 or found != _digest(request.value, request.delete):
             return False
@@ -145,11 +142,8 @@ class RecentOperations:
         return abs(self._value_digest(key, operation)) in (0, _UNLISTED, _digest(request.value, request.delete))
 
     def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
-        """True if an earlier attempt at the retry `request` may be in the history of `record`, which no longer shows
-        it.
-
-        `waited_ms` is how much of the request's timeout has passed.
-        """
+        """True if `record` may have replaced an earlier attempt at the retry `request`, and dropped its id. `waited_ms`
+        is how much of the request's timeout has passed."""
         if shows(record, request.operation):
             return False
         if self._value_digest(key, request.operation):
@@ -161,8 +155,7 @@ class RecentOperations:
     def register_may_have_forgotten(
         self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
     ) -> bool:
-        """Like `may_be_forgotten`, for a register that lists `operations`. It also checks requests not flagged as
-        retries."""
+        """`may_be_forgotten` for a register that lists `operations`. It also checks unflagged requests."""
         if request.operation in operations or shows(record, request.operation):
             return False
         hides = len(operations) == REGISTER_OPERATIONS_MAX
@@ -179,7 +172,7 @@ class RecentOperations:
             return False
         age_ms = age_of(request) + waited_ms
         if self._grace_ms <= request.age_ms < AGE_ASSUMED:
-            return True  # The key may have been deleted since, and its tombstone collected.
+            return True  # The key may have been deleted since, and its tombstone purged.
         if not hides_writes:
             return False
         name = _hash(key)

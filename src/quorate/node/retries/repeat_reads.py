@@ -58,7 +58,7 @@ async def _catch_up(
     found = await together(reads)
     paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
     await together([node.storage.pages.fetched(0, key, body) for body in paged])
-    # By now, these copies may have been deleted and their tombstones collected.
+    # After so long, the key may have been deleted and its tombstone purged, so these copies could revive it.
     if paged and clock.monotonic_ms() > ends_ms:
         return Failure("unknown", f"{_NOT_LOOKED_UP}: fetching the key's collection took too long")
     try:

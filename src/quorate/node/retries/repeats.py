@@ -4,8 +4,8 @@ The proofs in `recent_operations` concern this node's record, so the coordinator
 every region. If it cannot reach enough of them, the outcome is unknown. The exception is a retry within the client call
 that sent the first attempt: every write that it could undo is concurrent with that call.
 
-Elements beside an earlier attempt may be newer writes, which must stay, or older ones that it missed, which must go.
-That outcome is unknown too.
+Collection elements beside an earlier attempt may be newer, and must stay, or older, and must go. That outcome is
+unknown too.
 """
 
 from __future__ import annotations
@@ -54,11 +54,8 @@ def needs_read(node: NodeContext, placement: Placement, key: bytes, request: Put
 
 
 def needs_version(context: Context) -> bool:
-    """True if a put with this context must build on the very version that was read.
-
-    That is so if it leaves expired elements (`node.expiry.unread`), or must carry on more ids than a token holds
-    (`retention`).
-    """
+    """True if the coordinator must hold the version that `context` was read from: the put must then keep expired
+    elements (`node.expiry.unread`), or more ids of retries than a token holds (`retention`)."""
     return context.since > 0 or is_long(context.ended)
 
 
@@ -112,7 +109,7 @@ def lacks_version(
         return None
     is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < node.ports.clock.wall_ms()
     if is_old and placement.coordinates and all(map(node.peers.usable, placement.other_read_replicas)):
-        return None  # That version was deleted and collected, so a retry would not find it either.
+        return None  # That version was deleted and its tombstone purged, so a retry would not find it either.
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
 
 
@@ -121,10 +118,9 @@ def _must_hold_version(node: NodeContext, placement: Placement, key: bytes, cont
 
 
 def _may_miss_a_register(node: NodeContext, placement: Placement, key: bytes, context: Context) -> bool:
-    """True if the bucket may have had `conflicts=none` since the context was read, and this node cannot tell from its
-    record.
+    """True if the bucket may have had `conflicts=none` since the read, and this node's record cannot show it.
 
-    A register rewrites counter shards, so the context's totals would no longer fit. Only a fully bootstrapped replica
+    Writes in that mode rewrite counters, so the context's totals would no longer fit. Only a fully bootstrapped replica
     can detect that (`misses_register_write`).
     """
     if not context.marks or PARTIAL in context.marks:
@@ -143,7 +139,8 @@ def _stands_beside_elements(record: Record, request: PutRequest) -> bool:
 
 
 def _may_win_again(request: PutRequest) -> bool:
-    """True if a write that lost by time may be applied again. Within its call, the winner is older or concurrent."""
+    """True if a write that lost by timestamp may be retried. Until the client's call returns, the winning write can
+    only be older or concurrent."""
     return request.repeated and is_within_call(request)
 
 

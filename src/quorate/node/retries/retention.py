@@ -5,7 +5,7 @@ it from reviving a replaced value. One failure under a busy key causes hundreds 
 holds.
 
 So a retry also lists its time. A list with a time is *long*: it keeps the ids of all retries, until a write finds that
-no node can still hold back an attempt. If even that list is full, the key refuses further retries.
+no node can still deliver an old attempt. If even that list is full, the key refuses further retries.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ KEY_IS_FULL: Final = (
 )
 _MINUTE_BITS: Final = 26
 _TIME_PREFIX: Final = 0x1E_847B_D5A7
-"""Identifies the list entry that holds a time, in Unix minutes. It is too long for an id to have it by chance."""
+"""The prefix of a list entry that holds a time in Unix minutes. It is too long to match an id by chance."""
 _NOTICED_WITHIN_MINUTES: Final = 2
-"""A node that holds back an attempt for this long is known to be unreachable, even with skewed clocks."""
+"""A node that delays an attempt for this long has been detected as unreachable, even with skewed clocks."""
 
 
 def time_of_retry(now_ms: int) -> int:

@@ -1,7 +1,7 @@
 """Merges and updates the records of a full node, by extending `dynamo.versions.dotted_version_vectors`.
 
 - The elements of collections merge beside the siblings (`node.crdt.merge`).
-- Several attempts at one write count as one (`node.retries.attempts`).
+- Retries of one write count as one. A write that replaces it *ends* them by listing its id (`node.retries.attempts`).
 - A string's expiry can change without a new version, and the later change wins. So a change never brings back an
   overwritten value. `node.expiry.origins` passes changes on to edits of the value; only for those does the order of
   merges matter.
@@ -82,10 +82,9 @@ def _any_origin(siblings: list[Sibling]) -> bool:
 
 
 def _one_of(sibling: Sibling, twin: Sibling) -> Sibling:
-    """Choose between two different copies of one write: the one whose expiry was changed last, then the longer-lived
-    one.
+    """Choose between two copies of one write: the later change of its expiry wins, then the longer life.
 
-    A loser flag on either copy stays. The remaining fields only break ties, so that all replicas choose the same copy.
+    A flag from `losers` on either copy stays. The other fields only break ties, so that all replicas agree.
     """
     if is_loser(sibling) != is_loser(twin):
         return _one_of(as_loser(sibling), as_loser(twin))
@@ -149,8 +148,7 @@ def update(
 def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
     """The values that a get returns at the Unix time `now_ms`, oldest first. GET shows the last one.
 
-    Tombstones, expired values and surplus attempts (`representatives`) are left out. A retried write is as old as its
-    first attempt.
+    It omits tombstones, expired values and duplicate attempts. A retried write is as old as its first attempt.
     """
     siblings = record.siblings
     if len(siblings) > 1:
@@ -170,8 +168,7 @@ def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
 
 
 def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
-    """`siblings` without those that had expired when a later edit was written. A slow clock must not show them
-    again."""
+    """`siblings` without those that had expired before a later edit, which a slow clock would show again."""
     edited_ms = 0
     left: list[Sibling] = []
     for sibling in reversed(siblings):
@@ -184,10 +181,10 @@ def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _end_together(siblings: list[Sibling]) -> None:
-    """Make each blind write expire no later than the blind writes after it. `siblings` are sorted by age, oldest first.
+    """Make each *blind* write (one without a context) expire no later than the blind writes after it.
 
-    A write without a context was meant to replace the older value, so its expiry must not uncover that value. Writers
-    with a context expect siblings, and their values are left alone.
+    Such a write was meant to replace the older value, so its expiry must not uncover that value. Writers with a context
+    expect siblings, and their values are left alone. `siblings` are sorted oldest first.
     """
     first_to_end: Sibling | None = None
     for place in range(len(siblings) - 1, -1, -1):
@@ -207,7 +204,7 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
     sent: siblings whose operation ids are still needed then stay, flagged as `losers`.
     """
     siblings = record.siblings
-    if record.elements and siblings and all(map(is_loser, siblings)):  # A write of elements has removed the winner.
+    if record.elements and siblings and all(map(is_loser, siblings)):  # A collection write has removed the winner.
         return Record(record.clock, [], record.elements)
     if len(siblings) < 2:
         return record
@@ -220,11 +217,8 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
 
 
 def _winners(siblings: list[Sibling]) -> list[Sibling]:
-    """The latest sibling, and if it is a late attempt that another sibling has ended, that sibling too.
-
-    Readers then see the second one (`representatives`). Dropping the attempt instead could let three writes remove each
-    other.
-    """
+    """The latest sibling. If that is a late retry which another sibling has ended, also that sibling, which readers
+    then see. Dropping the retry instead could let three writes remove each other."""
     latest = winner(siblings)
     shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
     if shown.operation != latest.operation:
@@ -236,10 +230,10 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: bool) -> list[Sibling]:
-    """The other `siblings` that carry operation ids which no later sibling lists, flagged as losers.
+    """The other `siblings` that must stay, flagged as `losers`, because no later sibling lists their operation ids.
 
-    A sibling's own id counts only within the clock skew of the winner. Beyond that, the winner was really written
-    later. With `with_names`, derived ids count too, and so does a full list, which may have dropped the winner's id.
+    A sibling's own id counts only within the clock skew of the winner; beyond that, the winner is really later. With
+    `with_names`, hashed ids count too, and so does a full `ended` list, which may have dropped the winner's id.
     """
     is_in_doubt = with_names and is_later_attempt(winners[-1])
     listed = {entry for one in winners for entry in one.ended}

@@ -34,7 +34,7 @@ from quorate.storage.element_types import PARTIAL, ObservedReset
 _VERSION: Final = b"\x01"
 _CHECK_BYTES: Final = 4
 _ROOMY_ENTRIES_MAX: Final = 300
-"""A larger clock may leave no room for `Context.operations`."""
+"""With more clock entries than this, a token may have no room for `Context.operations`."""
 _TO_URL: Final = bytes.maketrans(b"+/", b"-_")
 _FROM_URL: Final = bytes.maketrans(b"-_+/=", b"+/!!!")
 
@@ -47,7 +47,6 @@ _ADVICE: Final = "hand back, unchanged, the context of a get or put of this key,
 
 
 def encode_context(context: Context) -> str:
-    """`context_token` as text."""
     return context_token(context).decode("ascii")
 
 
@@ -70,7 +69,7 @@ def context_token(context: Context) -> bytes:
 
 
 def decode_context(token: str | bytes) -> Context:
-    """The context in `token`. Raises `CallerError` if no node has made this token."""
+    """Decode `token`. Raises `CallerError` if it is malformed."""
     if not token:
         return EMPTY_CONTEXT
     if len(token) > CONTEXT_TOKEN_BYTES_MAX:
@@ -104,7 +103,7 @@ def _encoded(context: Context, resets: Sequence[ObservedReset]) -> bytes:
 
 
 def _with_resets(context: Context) -> bytes:
-    """Encode `context` with as many of its latest observed resets as fit into a token. `PARTIAL` replaces the rest."""
+    """Encode `context` with as many of its latest counter totals (`marks`) as fit. `PARTIAL` flags the omission."""
     resets = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
     while True:
         encoded = _encoded(context, resets)

@@ -1,7 +1,7 @@
 """Builds the contexts that gets and puts return, and adjusts the ones that clients pass back.
 
-Beyond a clock, a context must account for writes that have several dots (retries and second rounds), and for expired
-values that its reader was not shown.
+Beyond a clock, a context must account for writes with several *attempts*, each with its own dot (retries, and
+`node.plain.second_round`), and for expired values that its reader was not shown.
 """
 
 from __future__ import annotations
@@ -85,10 +85,9 @@ def before_last_events(clock: VersionVector, actors: tuple[Actor, ...]) -> Versi
 
 
 def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
-    """`seen` without the puts whose values its client never read, but which are in `record` as second rounds.
+    """`seen`, lowered so that it covers no value that its client has not read: expired ones, and second rounds.
 
-    A concurrent write had replaced their first rounds before the read, so the context covers their blocks by accident.
-    Unread expired values are left out as well.
+    A clock that covers a put also covers its second round, even if the first was overwritten before the read.
     """
     seen = without_unread_strings(seen)
     shown = seen.shown
@@ -118,8 +117,7 @@ def _ended_by(siblings: list[Sibling]) -> tuple[int, ...]:
 
 
 def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_hash: int) -> Context:
-    """The context to return for a put that wrote the sibling `own` (None: it is already replaced) with the clock
-    `seen`.
+    """The context to return for a put with the clock `seen` that wrote the sibling `own` (None: already replaced).
 
     It covers all of `record` except the siblings that the writer has never read, so that the next put leaves them too.
     A version vector can express this because each sibling is its actor's latest write (`actor.unobstructed`).
@@ -145,7 +143,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
 
 
 def with_all_attempts(record: Record, seen: Context) -> Context:
-    """`seen`, extended to every attempt at a write of which it covers one attempt, or lists the id as ended."""
+    """`seen`, extended to all attempts at each write that it covers one attempt of, or lists in `ended`."""
     siblings = record.siblings
     if len(siblings) < 2 and not seen.ended:
         return seen

@@ -3,8 +3,8 @@
 Readers see only the winner. The next write replaces both, and takes over the ids. Dropping a loser would lose two
 facts:
 
-- The retries that it has ended. A late first attempt from a node with a fast clock would then beat a later delete.
-- That it lost by time. Its retry would seem replaced, although the winner may really be the older write.
+- Which retried writes it has replaced. A late attempt from a node with a fast clock would win over a later delete.
+- That it lost by timestamp. Its retry would seem replaced, although the winner may really be the older write.
 
 Rejected: the winner inherits the ids. A write that replaces the winner on another replica would drop them again.
 """
@@ -19,7 +19,7 @@ from quorate.base.limits import ENDED_CEILING
 from quorate.dynamo.versions.record import Sibling
 
 LOSER: Final = 0x7A11ED << 40
-"""The flag is the first entry of `Sibling.ended`. It has the prefix of derived ids, which no client's id has."""
+"""The flag is the first entry of `Sibling.ended`. No client's id has its prefix (`node.retries.attempts`)."""
 
 
 def is_loser(sibling: Sibling) -> bool:

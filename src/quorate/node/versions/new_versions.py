@@ -1,7 +1,10 @@
-"""Builds the new record for a put, a retry, a second round, or a write of elements, on the node that coordinates it.
+"""Builds the new record for a put, a retry, or a write of a collection's *elements*, on the coordinator.
 
 This extends `dynamo.versions.new_versions`. A put with a context leaves the elements that the context does not cover,
-even in a last-write-wins bucket.
+even under last-write-wins. A *second round* repeats a put to replace versions that replicas report
+(`node.plain.second_round`). A write *ends* another by listing its id, which hides its retries
+(`node.retries.attempts`). A record's *marker* is the oldest actor that this node may reuse for the key
+(`dynamo.versions.actor`).
 """
 
 from __future__ import annotations
@@ -83,8 +86,8 @@ from quorate.node.versions.losers import is_loser, without_losers
 from quorate.node.versions.write_rules import HEALTHY, Rules
 
 FirstRound = tuple[bytes, Context, Record | None]
-"""The outcome of a put's first round: the record that was sent, what the replicas hold beside it, and the observed
-reset of their paged collections (`node.pages.conflicts.reset_of`)."""
+"""A put's first round: the record sent, the versions that replicas reported, and a record that removes their large
+collections (`node.pages.conflicts.reset_of`)."""
 
 _NO_TOTALS: Final = (
     "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
@@ -111,8 +114,7 @@ class Redo:
 def _result_beside_others(
     old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int, since: int
 ) -> PutResult:
-    """The result of a put by `actor` that leaves other siblings or elements. Raises `CallerError` for too many
-    siblings."""
+    """The result of a put that leaves other siblings or elements. Raises `CallerError` for too many siblings."""
     limit_siblings(old, new)
     own = next(sibling for sibling in new.siblings if sibling.actor == actor)
     return PutResult(context_after_put(new, replaced, own, name, since), len(new.siblings))
@@ -128,8 +130,7 @@ def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None,
 
 
 def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
-    """The outcome of a retry whose write was done and then replaced. Raises `CallerError` unless it is marked as a
-    retry."""
+    """The outcome of a write that was done and then replaced. Raises `CallerError` unless it is flagged `repeated`."""
     if not request.repeated:
         raise CallerError(ENDED)
     seen = None if request.context is None else without_unseen_rounds(record, request.context)
@@ -137,17 +138,14 @@ def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -
 
 
 def _is_named(own: Sibling, here: Record, told: Context) -> bool:
-    """True if a later write has read `own` and listed its derived id as ended (`unfinished_puts`)."""
+    """True if a later write has read the put `own`, and ended it by a hash of its dot or id (`unfinished_puts`)."""
     names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
     return any(name in told.ended or lists_as_ended(here, name) for name in names)
 
 
 def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -> bool:
-    """True if a put is gone from `here` although no write has knowingly replaced it. `new` lacks what the put must
-    replace.
-
-    The put has then lost by time to a value that it must replace, or to a late attempt that such a value has ended.
-    """
+    """True if the put is gone from `here` only because it lost by timestamp: to a value that it must replace, or to a
+    late retry that such a value has ended. `new` is `here` without what the put must replace."""
     if all(map(is_loser, new.siblings)):
         return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
     operations = [one.operation for one in new.siblings if one.operation]
@@ -155,7 +153,7 @@ def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -
 
 
 def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: Rules) -> Record:
-    """`new`, with retries that are no longer needed dropped from the list of its new sibling `dot`."""
+    """`new`, without the ids of old retries in the `ended` list of its sibling `dot` (`node.retries.retention`)."""
     siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
     return Record(new.clock, siblings, new.elements)
 
@@ -170,7 +168,7 @@ def _with_elements(
     event: tuple[Actor, int, int],
     rules: Rules,
 ) -> Record:
-    """The record `new` of a put, with what the put leaves of `old`, and observed resets for the shards it removes."""
+    """The put's record `new`, plus what stays of `old`, and resets of the counters it removes (`node.crdt.sums`)."""
     actor, time, now_ms = event
     dot, before = (actor, new.clock[actor]), () if old is None else old.elements
     if old is not None and keeps_elements is not None:
@@ -188,7 +186,7 @@ def _has_replaced_all(here: Record, told: Context) -> bool:
 
 
 def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
-    """Give the new value in `made` the origin and stamp of the expiry that it keeps (`node.expiry.origins`)."""
+    """Link the new value in `made` to the write whose TTL it keeps (`node.expiry.origins`)."""
     record = decode_record(made[1])
     new = winner(record.siblings)
     siblings = [one.with_origin(kept.origin, kept.stamp or ()) if one is new else one for one in record.siblings]
@@ -196,7 +194,7 @@ def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
 
 
 def _as_later_round(made: Coordinated) -> Coordinated:
-    """Give the new sibling in `made` the second counter of its block, which shows that it had another dot before."""
+    """Advance the new sibling's counter by one, which marks it as a second round (`version_vectors.BLOCK`)."""
     result, record = made[0], decode_record(made[1])
     new = winner(record.siblings)
     if not new.operation or is_later_attempt(new):
@@ -209,10 +207,8 @@ def _as_later_round(made: Coordinated) -> Coordinated:
 
 
 class NodeVersions(NewVersions):
-    """Makes the versions that a full node coordinates: puts, their retries and second rounds, and element writes."""
-
     view: NodeView
-    """Set by the storage that creates this."""
+    """Set by `NodeStorage`, which creates this object."""
 
     def coordinate(  # type: ignore[override]
         self,
@@ -225,10 +221,8 @@ class NodeVersions(NewVersions):
     ) -> Coordinated:
         """Apply `request` to the record that was `found`, without storing anything. `ttl_ms` is the bucket's TTL.
 
-        Every put on a full node is a `PutRequest`, so this accepts no plainer one.
-
-        Raises `Overloaded` if no epoch is reserved. Raises `CallerError` for another key's context, another write's
-        operation id, or too many siblings or expired values.
+        Raises `Overloaded` if no new actor is available. Raises `CallerError` for another key's context, another
+        write's operation id, or too many siblings or expired values.
         """
         record, marker, _ = found
         seen, operation, delete = request.context, request.operation, request.delete
@@ -267,7 +261,7 @@ class NodeVersions(NewVersions):
 
     def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
         if request.delete:
-            # Deletes with a context are backdated during a conversion (`node.buckets.conversion_rules`).
+            # While `conflicts` changes, deletes with a context are backdated (`node.buckets.conversion_rules`).
             is_backdated = not replaces_all and self.view.bucket_of(key).converting
             return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
         now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
@@ -275,8 +269,7 @@ class NodeVersions(NewVersions):
         return as_blind(kind) if request.context is None else kind, expiry_ms
 
     def _expiry_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:
-        """The expiry that a KEEPTTL put keeps. Empty if this replica is behind the writer, whose own expiry is then
-        used."""
+        """The expiry that a KEEPTTL put keeps. Empty if this replica lags, so that the request's expiry is used."""
         if record is None or not descends(record.clock, seen.clock):
             return KeptExpiry()
         return expiry_to_keep(record, self._clock.wall_ms())
@@ -315,8 +308,7 @@ class NodeVersions(NewVersions):
         return _with_origin(made, kept)
 
     def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
-        """`seen`, extended to end the unfinished puts that it has read. Raises `CallerError` if it cannot reset
-        counters exactly."""
+        """`seen`, extended to end the puts it has read. Raises `CallerError` if counters could count twice."""
         if seen.marks or (record is not None and record.elements):
             self._refuse_inexact(record, seen)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
@@ -403,13 +395,13 @@ class NodeVersions(NewVersions):
         return result, encode_record(new), marker, previous_digest, replaces_all
 
     def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
-        """`ended`, followed by the current time, which a retry adds to its list (`node.retries.retention`)."""
+        """`ended` plus the current time, from which later writes tell when to drop ids (`node.retries.retention`)."""
         return (*ended, time_of_retry(self._clock.wall_ms()))
 
     def second_round(
         self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
     ) -> Coordinated | Redo:
-        """Build the record for the second round of the put that sent `body`, from what the replicas have `told`.
+        """Build the second round of the put that sent `body`. `told` covers the versions that replicas reported.
 
         Raises `CallerError` if another write has replaced an attempt at this put, so that its outcome is unknown.
         """
@@ -431,7 +423,7 @@ class NodeVersions(NewVersions):
             raise CallerError(_TAKEN)
         if event is not None:
             elements, resets = sent.elements, told.marks
-            # During a conversion, the put could lose to any value (`node.buckets.conversion_rules`).
+            # While `conflicts` changes, the put could lose to any value (`node.buckets.conversion_rules`).
             may_lose = event.time <= told.time or self.view.bucket_of(key).converting
             if may_lose or not set(told.ended).issubset(event.ended) or resets:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
@@ -443,13 +435,13 @@ class NodeVersions(NewVersions):
         else:
             # The put is already replaced here. Remove what it had to replace, or write it again if that is later.
             new = sync(here, Record(seen.clock, [], sent.elements))
-            has_lost = _has_lost(here, new, told, last_write_wins)  # If it has lost, later changes of elements stay.
+            has_lost = _has_lost(here, new, told, last_write_wins)  # If so, later changes of elements stay.
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
                 if not is_taken:
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
                 if not _has_replaced_all(here, told):
                     raise CallerError(_TAKEN)
-                new = here  # The write that took its value has replaced all that this put had to.
+                new = here  # The write that consumed the put's value has also replaced all that the put had to.
         if last_write_wins:
             new = resolve_last_write_wins(new, True)
         operations = operations_of([one for one in new.siblings if one.operation == own.operation])
@@ -469,8 +461,8 @@ class NodeVersions(NewVersions):
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
         """A copy of the sibling `event` with a new dot and a time later than `after`, and the record's new marker.
 
-        It gets the next counter of its block if this store can vouch for that. It gets a new actor if another node
-        wrote it, or if `known` shows that its actor has written elements since.
+        It gets the next counter that its put reserved, if this node is sure that it is unused. Otherwise it gets a new
+        actor: for example if another node wrote it, or `known` shows that its actor has written elements since.
         """
         actor, counter = event.actor, event.counter + 1
         vouched = vouches(marker, self._epochs.floor, self._member)
@@ -495,7 +487,7 @@ class NodeVersions(NewVersions):
         """Begin one write that applies `requests` to the record that was `found`. Also returns the record's marker.
 
         `paging` is the key's pages and their fanout, and `size_bytes` the size of the stored record (-1: unknown). For
-        `early_time`, see `time_of_event`. Raises `Overloaded` if no epoch is reserved, and `StorageError`.
+        `early_time`, see `time_of_event`. Raises `Overloaded` if no new actor is available, and `StorageError`.
         """
         record, marker, _ = found
         changes = [change for changes in requests for change in changes]
@@ -513,8 +505,7 @@ class NodeVersions(NewVersions):
         return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
 
     def time_of_event(self, record: Record | None, now_ms: int, early_time: int) -> int:
-        """The HLC time for a write of elements: the `early_time` of a conditional write if it is usable, otherwise
-        now."""
+        """The HLC time for a write of elements: now, or a usable `early_time` (`node.leases.conditional_writes`)."""
         if early_time and can_follow(record, early_time, now_ms):
             return early_time
         return self._hybrid_clock.tick(now_ms, context_of(record).time)
@@ -524,8 +515,7 @@ class NodeVersions(NewVersions):
         return self._hybrid_clock.tick(self._clock.wall_ms(), time)
 
     def actor_of(self, record: Record | None, marker: int, minted: Actor = 0) -> tuple[Actor, int]:
-        """The actor for a write of elements, and the record's marker. `minted` is an unused actor to prefer to a new
-        one."""
+        """The actor for a write of elements, and the marker. If a new actor is needed, `minted` is tried first."""
         if record is None or not vouches(marker, self._epochs.floor, self._member):
             marker = minted if vouches(minted, self._epochs.floor, self._member) else self._epochs.mint()
         elif record.clock.get(marker, 0) > COUNTER_MAX:

@@ -11,11 +11,10 @@ from typing import Final
 from quorate.node.peers.lost_contacts import Loss
 
 EXPIRED_KEPT_MS: Final = 600_000
-"""How long an expired key epoch stays beside the next one if all replicas are reachable, in case its TTL was
-extended."""
+"""How long a collection's expired contents stay beside newer ones if all replicas are reachable, in case another node
+has extended their TTL (`node.expiry.key_epochs`)."""
 SUPERSEDED_KEPT_MS: Final = 10_000
-"""How long an expired key epoch stays if its successor has expired too. It equals the timeout of a cross-region
-write."""
+"""How long expired contents stay if the newer ones have expired too. It is a cross-region write's timeout."""
 NOTICED_WITHIN_MS: Final = 3_000
 """The time within which a node notices that a replica in its region is unreachable."""
 
@@ -27,13 +26,11 @@ class Rules:
         """True in a `conflicts=none` bucket, where no writes are concurrent."""
         self.last_write_wins = False
         self.apart_since_ms = apart_since_ms
-        """The Unix time since which a replica has been unreachable, and may have extended a TTL. 0 if all are
-        reachable."""
+        """The Unix time since which a replica has been unreachable, or 0. It may have extended a TTL since."""
         self.misses_member = False
         """True if any member is unreachable, even one that is not a replica of the key."""
         self.has_other_regions = False
-        """True if the key has replicas in other regions, from which an acknowledged change of its TTL may still
-        arrive."""
+        """True if the key has replicas in other regions, whose acknowledged TTL changes may still be in flight."""
         self.contact_changed_ms = 0
         """The Unix time at which the coordinator last gained or lost contact with a member."""
         self.lost_contact_ms = 0
