@@ -33,7 +33,7 @@ class Batched:
         self.job = job
         self.key = job.key
         self.weight = 0
-        """See `RequestOutcomes.weight`."""
+        """How many requests this one represents in the sampled latency statistics (`RequestOutcomes.weight`)."""
         self.is_separate = False
 
     def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
@@ -41,7 +41,7 @@ class Batched:
         raise NotImplementedError
 
     def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
-        """What a reply to the batch means for this request's own operation."""
+        """Convert a status for the whole batch into the reply that this request's own operation expects."""
         raise NotImplementedError
 
     def answer(self, node: NodeContext, now_ms: int) -> None:
@@ -50,7 +50,7 @@ class Batched:
 
 
 class Batch:
-    """What batches of gets and of puts have in common."""
+    """The base class of `GetBatch` and `PutBatch`: it collects the replicas' replies, and answers the clients."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ReadBatchReply, WriteBatchReply, ReadReply, WriteReply, Conflict)
 
@@ -62,7 +62,7 @@ class Batch:
         self.needed = needed
         self.awaited = list(members)
         self.confirmed: list[int] = []
-        """The members that have confirmed every request that is not separate."""
+        """The members that have confirmed every request that is still in the batch."""
         self.answered = False
         self.requests: list[Batched] = []
         self.separate_count = 0
@@ -125,7 +125,7 @@ class Batch:
                 self._pass_on(member, status, apart)
 
     def _pass_on(self, member: int, status: int, apart: list[int]) -> None:
-        """Give the separate requests their share of a reply to the batch."""
+        """Pass a reply to the batch on to the separated requests, except those in `apart`, which get their own."""
         dispatch = self.node.peers.dispatch
         for place, request in enumerate(self.requests):
             if request.is_separate and place not in apart:
@@ -195,7 +195,7 @@ class Batch:
                 self._separate(place)
 
     def on_time(self) -> None:
-        """A replica is slow. The batch stays, to pass on its reply, for as long as any request is open."""
+        """A replica is slow, so separate all requests. The batch stays while any is open, to pass late replies on."""
         self.separate_all()
         table = self.node.peers.requests
         if any(number in table.pending for number in self.numbers()):

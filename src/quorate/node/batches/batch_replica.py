@@ -1,7 +1,7 @@
-"""A replica's side of batches (`batch`): it confirms the usual requests with one reply.
+"""A replica's handling of batched reads and writes (`batch`): one reply confirms all that need no special care.
 
-It hands every other request to `replica` as a single `Read` or `Write`, in its place in the batch, and lists it in the
-reply as *apart*. So refusals, merges and waiting for a ring stay in one place.
+It hands every other request to `node.replica` as a single `Read` or `Write`, in its place in the batch, and lists it in
+the reply as *apart*. So refusals, merges and waiting for a ring stay in one place.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class BatchReplica:
         self._send(member, ReadBatchReply(number, _OK, apart))
 
     def _holds(self, key: bytes, digest: int) -> bool:
-        """True if this replica can vouch for its record of `key`, and the record has this digest."""
+        """True if the local record of `key` has this digest, and this replica is not catching up or syncing the key."""
         if self._bootstrap.may_lack_writes(key) or key in self._storage.registers.syncing:
             return False
         try:

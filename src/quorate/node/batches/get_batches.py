@@ -1,7 +1,7 @@
-"""Batches of gets: this node reads its own records, and one other replica confirms their digests.
+"""Batches of gets with R=2: this node reads its own records, and one other replica confirms their digests.
 
-The gets of one iteration ask the same replica where they can, which takes the fewest frames. Iterations rotate among
-the replicas.
+The gets of one iteration of the event loop ask the same replica where they can, which takes the fewest messages.
+Iterations rotate among the replicas.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class GetBatches:
         self._by_replicas: dict[tuple[int, ...], GetBatch] = {}
         self._turn = 0
         self._count = self._count_before = 0
-        """The gets in this iteration, and in the last one that had any. A get that is probably alone is not batched."""
+        """Gets in this iteration, and in the last that had any. If both counts are low, gets are not batched."""
         self._requests_min = node.ports.options.batch_requests_min
         self._timeout_min_ms = int(node.ports.options.retry_ms)
 
@@ -108,7 +108,7 @@ class GetBatches:
         return True
 
     def _read_here(self, get: BatchedGet) -> bool:
-        """False if the record is large, is unreadable, or has siblings that readers must not see."""
+        """Load the local record into `get`. False if it is large, unreadable, or has siblings to hide from readers."""
         records = self._node.storage.records
         try:
             stored = records.read_written(get.key)

@@ -24,9 +24,9 @@ from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerRepl
 BATCH_REQUESTS_MAX: Final = 64
 """The most requests in one `ReadBatch` or `WriteBatch`."""
 BATCHED_RECORD_BYTES_MAX: Final = 8 * KIB
-"""A request with a larger record goes alone."""
+"""A request with a larger record is not batched."""
 _BatchId = Annotated[int, Meta(ge=0, le=COUNT_MAX - BATCH_REQUESTS_MAX)]
-"""The ids that follow it must be valid too, because replies carry them."""
+"""A batch's id. Its requests use the ids that follow, so those must be in range too."""
 
 _body_of: Final = itemgetter(2)
 

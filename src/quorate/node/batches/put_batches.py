@@ -1,6 +1,6 @@
-"""Puts in batches (`batch`): those that share a commit here, and have the same replicas and the same w.
+"""Batches (`batch`) the puts that share a *commit*, one write to the local engine, and have the same replicas and w.
 
-A batch leaves when its commit is written, as a single put does. A second put of a key in the same commit goes alone,
+A batch is sent when its commit is written, as a single put is. A second put of a key in the same commit is not batched,
 so that the replicas get the two in order.
 """
 
@@ -89,9 +89,9 @@ class PutBatches:
         self._commits = node.storage.commits
         self._by_replicas: dict[tuple[int, ...], PutBatch] = {}
         self._commit = -1
-        """The number of the commit that those batches wait for."""
+        """The number of the commit that the batches in `_by_replicas` wait for."""
         self._count = self._count_before = 0
-        """Puts in that commit, and in the last one before that had any. A put that is probably alone needs no batch."""
+        """Puts in the current commit, and in the last that had any. If both counts are low, puts are not batched."""
         self._requests_min = node.ports.options.batch_requests_min
         self._timeout_min_ms = int(node.ports.options.retry_ms)
 
@@ -111,7 +111,7 @@ class PutBatches:
         return not self._commits.holds(put.key)
 
     def add(self, put: BatchedPut, marker: int, replaced: int) -> None:
-        """Store the record here, and have it sent. For `marker` and `replaced`, see `RecordStore.write`."""
+        """Queue the record for the local commit, and add it to a batch. See `RecordStore.write` for the arguments."""
         node = self._node
         node.storage.records.queue(put.key, put.body, marker, replaced)
         self._follow_commits()
@@ -126,7 +126,7 @@ class PutBatches:
         node.load.in_flight_bytes += len(put.body)
 
     def _follow_commits(self) -> None:
-        """A batch takes no more puts once its commit is being written: it would send them before they are stored."""
+        """Close the open batches once their commit has begun, or they would send later puts before those are stored."""
         if self._commit != self._commits.number:
             self._commit = self._commits.number
             self._count_before, self._count = self._count, 0

@@ -1,4 +1,4 @@
-"""The acceptor: a replica's side of CASPaxos. It keeps its promises and accepted records in `register_store`.
+"""The acceptor: a replica's side of CASPaxos (`registers`). Its promises and accepted records are in `register_store`.
 
 A replica that may have forgotten its votes abstains (`votes`), but still stores the records that it receives.
 """

@@ -1,6 +1,6 @@
-"""Completion records let a register apply a forwarded write exactly once, and return its reply again.
+"""A *completion record* stores the reply to a forwarded write, so that a register applies the write exactly once.
 
-A node that forwards a write labels it with a `Delivery`. If the proposer stops responding, the node sends the write to
+A node that forwards a write numbers it with a `Delivery`. If the proposer stops responding, the node sends the write to
 another replica with the same number. The register stores the reply together with the write's effect, so any later
 proposer finds both or neither.
 
@@ -36,7 +36,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(PutResult).decode
 
 _NEVER: Final = -1
-"""Placeholder incarnation of a member that has no completion records."""
+"""Lower than any incarnation (`node.peers.incarnations`). Marks a member that has no completion records."""
 _TOO_LARGE: Final = b"\xc0"
 """Stored in place of a reply that is too large. It still shows that the write was applied."""
 _SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")

@@ -1,4 +1,4 @@
-"""Changes the TTL of a register by translating an `ExpiryRequest` into an ordinary write."""
+"""Changes the TTL of a `conflicts=none` key by translating an `ExpiryRequest` into an ordinary write."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def change_register_expiry(
         assert before is not None, "a TTL change returns the previous value"
         reply(ExpiryResult(before.siblings, before.collection, result.done))
 
-    # GETEX is conditional because only then does its completion record keep the value that a repeat must return.
+    # Make GETEX conditional: only then does the reply stored for a retry (`completions`) include the value.
     action, condition = (GET_AND_EXPIRE, IF_PRESENT) if request.strings_only else (ASSIGN, ALWAYS)
     changes = (Change(action, EXPIRY, request.expiry_ms, request.conditions),)
     put(

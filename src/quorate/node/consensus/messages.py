@@ -1,4 +1,4 @@
-"""Messages between proposers and acceptors, and for watches on registers."""
+"""The CASPaxos messages for `conflicts=none` keys (`registers`), and those that watch such keys (`watches`)."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ class RegisterReply(PeerReply, frozen=True, tag=59):
     body: Body = b""
     """The replica's copy; empty if it has none, or the same one as the proposer."""
     votes: bool = False
-    """True if the copy is the replica's vote. It is not while a promise of a higher ballot is open."""
+    """True if the copy counts towards a majority. It does not if the replica has promised a higher ballot."""
 
     is_light = True
 
 
 class Renewal(PeerMessage, frozen=True, tag=60):
-    """Ask a member to propose a new ring version, which a sender that has forgotten its votes needs to vote again."""
+    """Ask a member to propose a new ring version. A sender that has lost its votes needs one (`votes`)."""
 
     ring_version: Count
 

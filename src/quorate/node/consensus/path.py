@@ -1,7 +1,7 @@
-"""The consensus path: gets and writes in `conflicts=none` buckets.
+"""Coordinates gets and writes of *registers*, the `conflicts=none` keys, which change by Paxos (`registers`).
 
-Writes wait in their key's queue at its first usable replica, the proposer. A get needs no proposer if a majority of
-the replicas hold the same decided value.
+Writes wait in their key's queue at its first usable replica, the proposer. A get needs no proposer if a majority of the
+replicas hold the same decided value.
 """
 
 from __future__ import annotations
@@ -39,19 +39,17 @@ from quorate.node.transactions.protocol import RESERVE, is_ordinary
 
 
 class ConsensusPath(OrderedPath):
-    """Coordinates the requests of registers."""
-
     def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, leases: Leases) -> None:
         super().__init__(node, live_buckets, lone_writes, leases)
         self.lock_table: Final = LockTable(node)
         self.deliveries: Final = Deliveries(node.ports.number)
 
     def get(self, get: Get) -> None:
-        get.r = max(get.r, get.bucket.r)  # Fewer than a majority may have missed the last write.
+        get.r = max(get.r, get.bucket.r)  # Always ask a majority: fewer replicas could miss the last write.
         super().get(get)
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
-        if not bucket.serialised:  # It has become always writable while the get was on its way to the proposer.
+        if not bucket.serialised:  # The bucket left `conflicts=none` while the get was on its way to the proposer.
             return super().new_get(bucket, placement, key, r, timeout_ms)
         return RegisterGet(self, bucket, placement, key, r, timeout_ms)
 
@@ -83,7 +81,7 @@ class ConsensusPath(OrderedPath):
         others: list[WaitingRequest] = []
         for one in requests:
             if type(one.request) is PutRequest and one.request.origin_node is not None:
-                # This pop began while the bucket was always writable, and expects a prepare that will not come.
+                # This pop follows the protocol of always-writable buckets (`node.leases.origin_nodes`).
                 one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
             else:
                 others.append(one)
@@ -95,7 +93,7 @@ class ConsensusPath(OrderedPath):
 
     def _new_forward(self, put: Put) -> ForwardOperation:
         node, request = self.node, request_of(put)
-        # Number the write, so that it can be repeated. The sender of a transaction's step finds the outcome itself.
+        # Number the write, so that a repeat is applied once (`completions`). Transactions check outcomes themselves.
         if not request.operation and request.delivery is None and is_ordinary(request.step):
             put.request, put.reply = self.deliveries.open(
                 request, put.reply, node.storage.epochs.born, node.view.version
@@ -143,7 +141,7 @@ class RegisterGet(ExtendedGet):
 
     def _conclude(self, record: Record | None) -> int:
         if is_being_written(self.merged):
-            return self._ask_proposer()  # It finds out whether the transaction is committed.
+            return self._ask_proposer()  # The proposer finds out whether the key's open transaction has committed.
         if record is not None and len(record.siblings) > 1:
             record = self.node.storage.values.resolved(record)
         result = result_of(record, self.key, self.node.ports.clock.wall_ms(), True)
@@ -164,7 +162,7 @@ class RegisterForward(OrderedForward):
     def __init__(self, node: NodeContext, leases: Leases, put: Put) -> None:
         super().__init__(node, leases, put)
         request = request_of(put)
-        # A commit is not repeated here: an intent or a lock could refuse it before its completion record is read.
+        # A commit is not repeated here: another transaction could block it before its stored reply is found.
         self._is_numbered = request.delivery is not None and is_ordinary(request.step)
         self._unknown = ""
         """The reason why a target has reported an unknown outcome, if one has."""
@@ -197,7 +195,7 @@ class RegisterForward(OrderedForward):
         return super()._may_try_next() and not self._is_next_proposer()
 
     def _may_retry(self) -> bool:
-        """The retry budget protects slow replicas, so it does not apply if the target has stopped."""
+        """Retry if the target has stopped, even beyond the retry budget, which only protects slow replicas."""
         if self._is_numbered and self._has_target_stopped():
             return True
         if self._is_numbered and self.job.placement.spans_regions:
@@ -220,7 +218,7 @@ class RegisterForward(OrderedForward):
         return first == own and self.job.partition not in node.bootstrap.partitions
 
     def _target_may_wait(self) -> bool:
-        """A request for a key's lock waits at the proposer. Avoiding that node would send the unlock elsewhere."""
+        """A lock request may wait at the proposer. Avoiding that node as slow would send the unlock elsewhere."""
         step = self.request.step
         return step is not None and step.action == RESERVE
 

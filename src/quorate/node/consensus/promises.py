@@ -27,7 +27,7 @@ _END: Final = b"promise!"
 
 
 class Promises:
-    """Holds the open promises, in memory and on disk. Only running or interrupted writes have one."""
+    """Holds the open promises, in memory and on disk. Only keys with a running or interrupted write have one."""
 
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._commits = commits

@@ -1,4 +1,4 @@
-"""Builds a proposer's next value of a register: runs the requests, numbers the new versions, and encodes the record."""
+"""Builds the next value to propose for a `conflicts=none` key: runs the requests, and encodes the record."""
 
 from __future__ import annotations
 
@@ -29,8 +29,7 @@ _CONVERTING: Final = Failure("unavailable", "transactions on several keys must w
 
 
 class OwnEvents:
-    """Chooses the actor and time of each version that a proposer creates. Store `marker` beside the resulting
-    record."""
+    """Chooses the actor and time of each new version. Store `marker` (`dynamo.versions.actor`) with the record."""
 
     __slots__ = ("_new_versions", "marker", "minted")
 
@@ -38,7 +37,7 @@ class OwnEvents:
         """`base` is the register's latest value among a majority, and `held` is the local copy."""
         self._new_versions = new_versions
         self.minted: Actor = 0
-        """An actor that an incremental write has already created for the next version; 0 if there is none."""
+        """An actor that was created when the next write was precomputed (`node.pages.long_writes`), or 0."""
         self.marker = held.marker
         if base is not held.register:
             self.marker = marker_after(held, {} if base is None else base.clock)
@@ -51,7 +50,7 @@ class OwnEvents:
 
 
 def applied(value: RegisterValue, request: Request) -> Result | Blocked:
-    """Apply one request or transaction step to `value`. The result is `Blocked` if an intent holds the key."""
+    """Apply one request or transaction step to `value`. Returns `Blocked` if an open transaction holds the key."""
     if value.pending is None and (not isinstance(request, PutRequest) or request.step is None):
         return value.apply(request)
     return intents.apply(value, request)
@@ -60,7 +59,7 @@ def applied(value: RegisterValue, request: Request) -> Result | Blocked:
 def apply_once(
     node: NodeContext, ring_version: int, bucket: BucketView, key: bytes, value: RegisterValue, one: WaitingRequest
 ) -> Result | Blocked:
-    """Apply one request, unless it may repeat a write that the register has forgotten."""
+    """Apply one request. If it may repeat a write that is too old to recognise, report an unknown outcome instead."""
     request = one.request
     if not isinstance(request, PutRequest):
         return applied(value, request)
@@ -85,9 +84,9 @@ def apply_once(
 
 
 def _may_have_dropped_completion(view: NodeView, ring_version: int, delivery: Delivery) -> bool:
-    if delivery.member not in view.names:  # Registers keep completion records only for members.
+    if delivery.member not in view.names:  # The replies stored for a node (`completions`) are dropped when it leaves.
         return delivery.attempt > 0 or ring_version > delivery.ring_version
-    # A key loses its completion records if its bucket leaves `conflicts=none` and returns, in two ring versions.
+    # Stored replies are also lost if the bucket leaves `conflicts=none` and returns, which takes two ring versions.
     if not delivery.attempt or ring_version <= delivery.ring_version + 1:
         return False
     return view.left_none_version > delivery.ring_version or view.serving_version > delivery.ring_version + 1
@@ -96,7 +95,7 @@ def _may_have_dropped_completion(view: NodeView, ring_version: int, delivery: De
 def encoded(
     view: NodeView, key: bytes, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot
 ) -> bytes:
-    """Encode the register that follows `base`. It inherits the trace of earlier transactions."""
+    """Encode the record that follows `base`. It inherits the flags of `node.transactions.traces`."""
     pending, trace = value.pending, trace_of(base)
     if pending is not None:
         trace |= trace_left_by(pending, key)

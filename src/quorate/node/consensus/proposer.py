@@ -1,15 +1,14 @@
 """The proposer runs CASPaxos for one key (`registers`): for writes, and for reads on which the replicas disagree.
 
 Each of its three phases sends one message to all replicas. Most operations need only one phase:
-
 - *accept*, if this node wrote the key last and can continue its round. That is why requests go to a key's first usable
   replica.
-- *read*, if the requests change nothing. A value is decided if a majority holds it as its vote.
+- *read*, if the requests change nothing. A value is decided if a majority has accepted it and promised nothing higher.
 - *prepare* and then accept, in all other cases.
 
-Some replicas may have stored an outbid proposal, and another proposer may decide it. So an outbid proposer prepares
-again, and applies the requests again only if the value that it finds contains none of its earlier proposals. If time
-runs out first, the outcome is unknown.
+A proposer is *outbid* if a replica has promised a higher ballot. Others may have stored its proposal, and another
+proposer may decide it. So it prepares again, and reapplies the requests only if the value that it finds contains none
+of its earlier proposals. If time runs out first, the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -157,7 +156,7 @@ class RegisterOperation:
         self._body = b""
         """The encoded record of the latest proposal."""
         self._pages: PageSet | None = None
-        """The pages that an incremental write has prepared, until they are proposed."""
+        """The pages of a large write that was computed in advance (`_precompute`), until they are proposed."""
         self._push: PagesPush | None = None
         """The proposal's new pages, which the replicas receive before the record."""
         self._precomputations = 0
@@ -191,7 +190,7 @@ class RegisterOperation:
             return
         self._sides = placement.sides or (placement.write_replicas,)
         others = placement.other_write_replicas
-        if bucket.converting:  # The bucket is about to read single copies, so every copy in every region must accept.
+        if bucket.converting:  # After its change of `conflicts`, a read may ask any one copy, so all must accept.
             self._sides = tuple([(member,) for member in placement.all_replicas])
             others = tuple([member for member in placement.all_replicas if member != node.ports.number])
         if node.read_only_mode.reason:
@@ -213,11 +212,11 @@ class RegisterOperation:
             self._prepare()
 
     def _precompute(self, wanted: NeedsSteps, pages: PageSet, minted: Actor) -> None:
-        """Prepare a long write in small steps, and then restart the operation. `minted` is an actor created for it."""
+        """Compute a large write in steps, and restart the operation. `minted` is a new actor created for it, or 0."""
         node, one = self._node, self._requests[0]
         node.peers.requests.close(self._id)
         self._id, self._awaited = 0, []
-        if len(self._requests) > 1:  # An incremental write serves one request, so the others return to the queue.
+        if len(self._requests) > 1:  # Only one request can be precomputed, so the others return to the queue.
             others, self._requests = self._requests[1:], [one]
             for other in others:
                 other.hold()
@@ -226,7 +225,7 @@ class RegisterOperation:
             return
         self._pages, wanted.incremental.minted = pages, minted
         self._precomputations += 1
-        # Applying a committed intent must not time out, because the key is unusable until then.
+        # The write of a committed transaction must not time out, because the key is unusable until it is applied.
         is_committed = one.request.step is not None and one.request.step.action == APPLY
 
         def on_precomputed(failure: Failure | None) -> None:
@@ -262,7 +261,7 @@ class RegisterOperation:
             events.minted = pages.incremental.minted
         else:
             pages = node.storage.pages.of(self._key) if self._may_meet_elements(base) else None
-        # Requests that were proposed together must stay together, so they cannot become incremental.
+        # Requests that were already proposed together must stay together, so none of them may be precomputed.
         if pages is not None:
             pages.requires_steps = self._precomputations < PRECOMPUTATIONS_MAX and (
                 not self._proposed or len(self._requests) == 1
@@ -421,7 +420,7 @@ class RegisterOperation:
         ]
         decided = base is None or (ballot_of(base) != NO_BALLOT and is_majority(self._sides, voters))
         if self._synced and base is not None and ballot_of(base).ring_version != self._version:
-            decided = False  # A power failure may have erased that ring's promises, so a higher proposal may exist.
+            decided = False  # A power failure may have erased promises from the older ring, hiding a higher proposal.
         if self._ballot != NO_BALLOT:
             self._propose(base, decided)
         elif decided:
@@ -440,12 +439,12 @@ class RegisterOperation:
         done = [results for dot, results in self._proposed if covers(known, *dot)]
         if not self._apply_all(value, events, done[0] if done else None):
             return
-        # After a prepare, even an unchanged value is proposed: a replica's promise suspends its vote until then.
+        # After a prepare, propose even an unchanged value: replicas that have promised cannot vote until they accept.
         if decided and not value.changed and (self._ballot == NO_BALLOT or value.record is None):
             self._answer()
             return
         ballot = self._ballot
-        # The proposer continues its own round, with no wait in which it could be overtaken.
+        # This node continues its own round and has not waited since checking that, so it cannot have been overtaken.
         continues_round = ballot == NO_BALLOT and not decided
         if ballot == NO_BALLOT:  # No prepare phase has run.
             if not value.changed:
@@ -461,7 +460,7 @@ class RegisterOperation:
         assert value.record is not None, "a value that was not decided is one"
         ballot = Ballot(ballot.ring_version, ballot.round, ballot.proposer, ballot.step + 1)
         body = encoded(self._node.view, self._key, base, value, value.record, ballot)
-        # An intent and commit records need extra room.
+        # A record with an open transaction also holds the pending write, so it may be larger.
         if len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3):
             self._fail("caller", _TOO_LARGE)
         elif self._registers.frozen and value.pending != pending_of(self._held.register):
@@ -472,7 +471,7 @@ class RegisterOperation:
             self._accept(ballot, body, value, events.marker)
 
     def _apply_all(self, value: RegisterValue, events: OwnEvents, done: list[Result | Blocked] | None) -> bool:
-        """Compute the results, unless they are `done` already, and store new pages. False ends this attempt."""
+        """Compute the results, unless `done` has them, and store new pages. Returns False if this attempt has ended."""
         node, marker = self._node, events.marker
         pages = node.storage.pages
         try:
@@ -511,7 +510,7 @@ class RegisterOperation:
             or self._registers.syncs_commit(key, self._held, value.pending)
         )
         self._open()
-        self._sent, self._body, self._pages = True, body, None  # The prepared pages belong to this dot alone.
+        self._sent, self._body, self._pages = True, body, None  # A retry must not reuse precomputed pages.
         if dot is not None:
             self._proposed.append((dot, self._results))
         number, votes = self._id, not self._registers.abstains(key)

@@ -1,4 +1,4 @@
-"""An acceptor's storage: the records that this node has accepted, and its open `promises`.
+"""A Paxos acceptor's storage: the *registers* (`conflicts=none` records) that it has accepted, and its `promises`.
 
 Copies also arrive by repair and transfer, and are stored if their ballot is higher. Such a copy is not a vote while a
 promise of a still higher ballot is open: that ballot's proposer has not seen the copy, and may replace it.
@@ -80,20 +80,19 @@ class RegisterStore:
         self._recent = recent
         self._view = view
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
-        """Storage key → a recent register, encoded and decoded. This pays because a transaction writes a key twice."""
+        """Storage key → a recent register, encoded and decoded. Caching helps, as a transaction writes a key twice."""
         self._decoded_bytes = 0
         self.promises = Promises(engine, commits)
         self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
-        """Storage key → how many of its writes await a sync. Readers wait for it, since a power failure could undo
-        them."""
+        """Storage key → its number of unsynced writes. Readers wait, since a power failure could undo these."""
         self.open: dict[bytes, Pending] = {}
-        """Storage key → its intent and commit records. After a restart, the background sweep finds the stored ones."""
+        """Storage key → its unfinished transactions. After a restart, the background scan of all records refills it."""
         self.watched: Container[bytes] = ()
         self.on_watched: Callable[[bytes], None] = lambda key: None
         """Called when a `watched` key is written (`node.consensus.watches`)."""
         self.frozen = False
-        """While true, no intent or commit record may change (`node.transactions.backup_pause`)."""
+        """While true, a backup is starting, and no transaction may change a key (`node.transactions.backup_pause`)."""
         self.abstains: Callable[[bytes], bool] = lambda key: False
         """Returns True if this node must not vote on a key, because it may have forgotten earlier votes."""
         self.on_damaged: Callable[[bytes], None] = lambda key: None
@@ -174,8 +173,7 @@ class RegisterStore:
         callback: CommitCallback,
         argument: Any,
     ) -> None:
-        """Replace the local copy with `body`, and then call `callback(argument, durable)`. The caller checks
-        `ballot`."""
+        """Replace the local copy with `body`, then call `callback(argument, durable)`. `ballot` is not checked."""
         if self.promises.given:
             self.promises.keep(key, ballot)
         self.note_pending(key, body)
@@ -187,7 +185,7 @@ class RegisterStore:
             self.on_watched(key)
 
     def note_pending(self, key: bytes, body: bytes) -> None:
-        """Record the transaction trace, intent and commit records of a register that this node stores."""
+        """Update `open` and `traced` with the transactions that a newly stored register takes part in."""
         self._note_trace(key, body)
         try:
             pending = self._decode(key, body).pending if may_have_pending(body) else None
@@ -204,7 +202,7 @@ class RegisterStore:
             self.traced.note(key, trace)
 
     def note_operations(self, key: bytes, held: Held, register: Record) -> None:
-        """Remember the operation ids that the key loses when `register` replaces the local copy."""
+        """Remember the operation ids that `register` no longer lists, so that late retries can be recognised."""
         self._recent.note_register(key, operations_of(held.register), register, operations_of(register))
 
     def syncs_step(self, asked: bool) -> bool:
@@ -212,7 +210,7 @@ class RegisterStore:
         return asked and self.syncs_transactions
 
     def syncs_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
-        """True if `pending` has a multi-key commit record that this disk may lack, so that the write needs a sync.
+        """True if the write needs a sync, because `pending` shows a multi-key commit that this disk may lack.
 
         Any write can bring a commit that this node has missed, and readers must not see it before it is synced.
         """
@@ -226,8 +224,7 @@ class RegisterStore:
         )
 
     def syncs_copy(self, body: bytes) -> bool:
-        """True if a copy from repair, transfer or restore needs a sync, as it may replace a transaction's synced
-        write."""
+        """True if a copy from repair, transfer or restore needs a sync, as it may replace a transaction's write."""
         return self.syncs_transactions and (trace_in(body) != 0 or may_have_pending(body))
 
     def when_synced(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
@@ -276,9 +273,9 @@ class RegisterStore:
 
 
 def marker_after(held: Held, clock: VersionVector) -> int:
-    """Return the actor marker to store when a record with `clock` replaces the local copy.
+    """Return the marker to store when a record with `clock` replaces the local copy (`dynamo.versions.actor`).
 
-    This store may keep using its actor only if both clocks agree about it (`dynamo.versions.actor`).
+    The marker lets this store reuse its actors for the key. It becomes 0 unless both clocks agree about their writes.
     """
     marker = held.marker
     if not marker or held.register is None:

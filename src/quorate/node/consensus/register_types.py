@@ -1,4 +1,4 @@
-"""The stored form of a register."""
+"""The stored form of a *register*: a key of a `conflicts=none` bucket, which changes by CASPaxos (`registers`)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Ballot(msgspec.Struct, array_like=True, frozen=True, gc=False, order=True)
     ring_version: Count = 0
     round: Count = 0
     proposer: Hash = 0
-    """The proposing member and the incarnation of its store, encoded like an actor."""
+    """The proposing member, and which start of its store this is (`node.peers.incarnations`), encoded as an actor."""
     step: Count = 0
 
 
@@ -60,6 +60,6 @@ class Register(Record, frozen=True):
     senders: tuple[Sender, ...] = ()
     """The completion records of forwarded writes."""
     pending: Pending | None = None
-    """The intent and commit records of unfinished transactions."""
+    """The pending write and the commit decisions of unfinished transactions (`node.transactions.protocol`)."""
     trace: Trace = 0
     """Shows that a multi-key transaction has written this key (`node.transactions.traces`)."""

@@ -1,8 +1,7 @@
-"""Applies requests to a register's value in order, without any IO. Proposers and transactions both use it.
+"""Applies requests in order to a *register*, a `conflicts=none` key, without any IO. Proposers and transactions use it.
 
 A register has no concurrent versions, so every write replaces the whole value and has an exact outcome. Each version
-still gets a dot. A proposal that was never decided shares its actor with no later one, so a client's context matches
-exactly one state.
+still gets a dot. An undecided proposal shares its actor with no later one, so a context matches exactly one state.
 
 Expiry is a write too: the first request that finds the value expired deletes it. So a node whose clock is behind cannot
 bring the value back.
@@ -103,10 +102,10 @@ class RegisterValue:
         self.operations = operations_of(base)
         self.refused = self._refused_before = refused_by(base)
         self.pending = self._pending_before = pending_of(base)
-        """The key's intent and commit records. Only `node.transactions.intents` changes or obeys them."""
+        """The state of the key's unfinished transactions. Only `node.transactions.intents` interprets it."""
         self._senders = senders_of(base)
         self._completions: CompletionRecords | None = None
-        """The completion records, unpacked when the first forwarded write needs them."""
+        """The stored replies to forwarded writes (`completions`), unpacked when the first such write needs them."""
         self.dot: Dot | None = None
         """The dot of the latest write; None if no request has changed the value."""
 
@@ -137,7 +136,7 @@ class RegisterValue:
             self._write(b"", "", TOMBSTONE, 0)
 
     def senders(self, members: Container[int]) -> tuple[Sender, ...]:
-        """Return the completion records to store with the register."""
+        """Return the replies to forwarded writes (`completions`) to store with the register, for these members."""
         return self._senders if self._completions is None else self._completions.stored(members)
 
     def apply(self, request: Request) -> Result:
@@ -155,7 +154,7 @@ class RegisterValue:
         result = self._apply(request)
         assert not isinstance(result, GetResult), "a put has the result of a put"
         if delivery.attempt and self.record is None:
-            self._write(b"", "", TOMBSTONE, 0)  # A completion record needs a record to live in.
+            self._write(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
         if delivery.attempt or self.changed:
             self._completions.note(delivery, request, result)
         return result
@@ -222,7 +221,7 @@ class RegisterValue:
         seen = context_of(self.record)
         actor, time = self.next_event(self.record)
         record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
-        if has_long_list(record):  # The list of retries dates from before a change of `conflicts`.
+        if has_long_list(record):  # The list of retried writes is left from when the bucket was always writable.
             record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.elements)
         self.record = shortened(record)
         self.dot = (actor, self.record.clock[actor])
@@ -278,7 +277,7 @@ class RegisterValue:
 
 
 def _is_a_clients(request: Request) -> bool:
-    """False for a write from `settling`, which any replica may send: its clock must not decide an expiry."""
+    """False for a no-op write from `settling`. Any replica may send one, so its clock must not expire the key."""
     return not isinstance(request, PutRequest) or not request.repeated or bool(request.operation)
 
 

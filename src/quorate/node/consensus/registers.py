@@ -42,10 +42,10 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode
 
 _WITH_TRACE: Final = 0x90 + len(Register.__struct_fields__)
-"""The first msgpack byte of a register that has all its fields. Its last byte is then the trace."""
+"""The first msgpack byte of a register with all its fields. Its last byte is then `Register.trace`."""
 _WITH_PENDING: Final = _WITH_TRACE - 1
 _HAS_PENDING: Final = 4
-"""A flag in the encoded trace that shows, without decoding, that the register has an intent or commit records."""
+"""A bit in the last byte that shows, without decoding, that the register has an unfinished transaction."""
 
 Merge = Callable[[Record, Record], Record]
 """Merges two records: `sync`, or a variant of it that can read pages."""
@@ -64,8 +64,7 @@ def encode_register(
     pending: Pending | None = None,
     trace: int = 0,
 ) -> bytes:
-    """Encode a register canonically. `operations` and `refused` are the ids of its recent applied and refused
-    writes."""
+    """Encode a register canonically. `operations` and `refused` are the ids of recent applied and refused writes."""
     clock = record.clock
     if not in_order(clock):
         clock = dict(sorted(clock.items()))
@@ -196,19 +195,19 @@ def trace_of(record: Record | None) -> int:
 
 
 def trace_in(body: bytes) -> int:
-    """Read the transaction trace of an encoded record without decoding it (`node.transactions.traces`)."""
+    """Read `Register.trace` (`node.transactions.traces`) from an encoded record without decoding it."""
     return body[-1] & (_HAS_PENDING - 1) if body and body[0] == _WITH_TRACE else 0
 
 
 def may_have_pending(body: bytes) -> bool:
-    """False if an encoded record certainly has no intent or commit record. This reads at most two bytes."""
+    """False if an encoded record certainly has no unfinished transaction. This reads at most two bytes."""
     if not body or body[0] < _WITH_PENDING:
         return False
     return body[0] != _WITH_TRACE or body[-1] & _HAS_PENDING != 0
 
 
 def pending_in(body: bytes) -> Pending | None:
-    """Return the intent and commit records of an encoded record; None if it has neither or is damaged."""
+    """Return the unfinished transactions of an encoded record; None if it has none or is damaged."""
     if not may_have_pending(body):
         return None
     try:
@@ -218,13 +217,13 @@ def pending_in(body: bytes) -> Pending | None:
 
 
 def is_being_written(body: bytes) -> bool:
-    """True if an intent may replace the value of this encoded record."""
+    """True if an unfinished transaction may replace the value of this encoded record."""
     pending = pending_in(body)
     return pending is not None and pending.intent is not None and bool(pending.intent.write)
 
 
 class Majority:
-    """Counts agreeing replicas until they are a majority of each side: old and new replicas during a plan."""
+    """Counts agreeing replicas until they are a majority: of both the old and new replicas, if the partition moves."""
 
     __slots__ = ("_agreed", "_sides")
 

@@ -1,8 +1,8 @@
-"""Finishes register writes that were interrupted between prepare and accept.
+"""Finishes writes of `conflicts=none` keys that were interrupted between the prepare and accept phases of Paxos.
 
-A replica with an open promise has no vote, so reads of the key are slow until it accepts a write. Each node therefore
-proposes a harmless write for its own stale promises. It cannot wait for the next writer: if only this node has promised
-the ballot, the others can continue below it forever.
+A replica that has promised a ballot does not count for reads until it accepts a write, so reads of the key are slow.
+Each node therefore proposes a harmless write for its own stale promises. It cannot wait for the next writer: if only
+this node has promised the ballot, the others can continue below it forever.
 """
 
 from __future__ import annotations

@@ -136,8 +136,7 @@ class _Watchers:
                 del self._entries[key]
 
     def _check_soon(self, key: bytes) -> None:
-        """Check the key's watches after the current commit batch, so that a watcher receives the write before the
-        wake."""
+        """Check the key's watches after the current commit batch, so that a woken client can read the write."""
         if key in self._entries and key not in self._due:
             self._due.add(key)
             self._node.storage.commits.wait(False, self._check, key)

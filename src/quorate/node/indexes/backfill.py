@@ -1,7 +1,7 @@
-"""Indexes the records that were stored before an index was created, and removes the rows of abandoned builds.
+"""The *backfill* indexes records that are older than their index, and removes the rows of dropped indexes.
 
-Each step reads records and writes their rows in one iteration of the event loop, so no other write comes in between. A
-record that is still in the commit queue gets its rows with its own batch.
+A *build* is this node's copy of one index. Each step reads records and writes their rows in one iteration of the event
+loop, so no other write comes in between. A record that is still in the commit queue gets its rows with its batch.
 """
 
 from __future__ import annotations
@@ -62,8 +62,7 @@ class Backfill:
         self._running = False
 
     async def _round(self) -> bool:
-        """Advance all builds round-robin, so that a large bucket does not delay a small one. Returns False if it must
-        be retried."""
+        """Advance all builds in turn, so that a large bucket does not delay a small one. If False, retry later."""
         failed: list[Build] = []
         while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:
             for build in builds:
@@ -103,8 +102,8 @@ class Backfill:
             log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))
 
     def _walk(self, build: Build) -> Iterator[tuple[bytes, bytes | None]]:
-        """Yield the bucket's records from the build's position on. Each partition begins with a pair that has no
-        record, so that empty partitions count as work too."""
+        """Yield the bucket's records from the build's position on. Each partition first yields (position, None), so
+        that empty partitions count as work too."""
         partitions = self._node.view.ring.partitions
         for partition in range(build.partitions_done(partitions), partitions):
             yield max(build.position, partition.to_bytes(2, "big")), None
@@ -114,8 +113,7 @@ class Backfill:
                     yield from self._ports.engine.scan(Space.DATA, begin, end)
 
     async def _remove_abandoned(self) -> bool:
-        """Delete the rows of builds that no longer exist, until a new build needs work. Returns False if the node must
-        not write."""
+        """Delete the rows of dropped builds, until a new build needs work. False if the node must not write."""
         start = ROWS
         while not self._again and (row := self._first_row(start)):
             prefix = row[: len(ROWS) + BUILD_BYTES]

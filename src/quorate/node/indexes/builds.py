@@ -19,7 +19,7 @@ STATES: Final = b"index state "
 ROWS: Final = b"index rows "
 BUILD_BYTES: Final = 8
 DONE: Final = b"\xff\xff"
-"""The position of a finished backfill. It sorts after all storage keys."""
+"""The `position` of a build that has indexed all existing records. It sorts after all storage keys."""
 
 
 class Build:
@@ -28,7 +28,7 @@ class Build:
         self.index = index
         self.prefix = ROWS + number
         self.position = position
-        """The backfill has indexed all records whose storage keys are smaller than this."""
+        """The background scan (`backfill`) has indexed all records whose storage keys are smaller than this."""
 
     def partitions_done(self, partitions: int) -> int:
         return min(partitions, int.from_bytes(self.position[:2], "big"))
@@ -50,6 +50,5 @@ def state_key(index_id: int) -> bytes:
 
 
 def new_number(ports: Ports, index: Index) -> bytes:
-    """A random number for a build. It includes the time, because a machine that starts from a snapshot repeats its
-    random numbers."""
+    """A random build number. The time is mixed in, because a restored VM snapshot repeats its random numbers."""
     return xxh3_64_digest(ports.rng.token_bytes(BUILD_BYTES) + index.id.to_bytes(8, "big"), ports.clock.wall_ms())

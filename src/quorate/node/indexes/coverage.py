@@ -13,7 +13,7 @@ from quorate.node.listing.scanner import Scanner
 
 
 def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, asked: Iterable[int]) -> list[int]:
-    """The partitions in `asked` for which this replica has all records of a stored bucket, and has indexed them."""
+    """The partitions in `asked` for which this replica has, and has indexed, all records of the bucket `stored`."""
     bucket, bootstrap = node.view.bucket(stored), node.bootstrap
     placements, done = bucket.placements, build.partitions_done(node.view.ring.partitions)
 
@@ -35,8 +35,7 @@ def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, a
 def uncovered(
     node: NodeContext, name: bytes, wanted: range, answers: Answers, building: str, needs_all: bool = False
 ) -> Failure | None:
-    """The failure to report if too few replicas have answered for some partition, or else None. `building` is its
-    message if the cause is an unfinished backfill."""
+    """A failure if too few replicas answered for some partition. `building` is its text if an index is unfinished."""
     bucket = node.view.bucket(name)
     listed = {member: set(answer.partitions) for member, answer in answers.items()}
     for partition in wanted:

@@ -1,7 +1,7 @@
 """The declarations of a bucket's indexes. They are part of the ring, and each replica derives the entries itself.
 
-Like its properties, a bucket's indexes belong to its name. They cover all epochs of the bucket, so a load or a rollback
-needs no backfill.
+Like its properties, a bucket's indexes belong to its name. They also cover the keys that a load is staging or that are
+kept for a rollback (`node.buckets.bucket_epochs`), so neither needs a new scan.
 """
 
 from __future__ import annotations
@@ -41,8 +41,7 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
     id: Hash = 0
     """A number that differs each time that the index is created."""
     is_feed: bool = False
-    """True for a change feed, which is stored as an index of keys by their last change. Users do not see it as an
-    index."""
+    """True for a change feed, which is stored as a hidden index of keys by their last change."""
 
     def check(self) -> None:
         """Raise `CallerError` if the index's name or field is invalid."""
@@ -92,7 +91,7 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
     kept = {index.name: index for index in table.get(bucket, ()) if index.name not in change.drop}
     for index in change.create:
         index.check()
-        # A forked ring can use a version twice, so the definition is part of the id.
+        # After a forced change, two rings can have the same version, so the definition is part of the id.
         number = xxh3_64_intdigest(msgspec.msgpack.encode((version, bucket, index)))
         if not kept.setdefault(index.name, replace(index, id=number)).is_like(index):
             raise CallerError(f"index '{index.name}' exists with another field or type. Drop it first")

@@ -60,8 +60,7 @@ _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
 
 
 class IndexEntries:
-    """Maintains and lists the entries of all indexes. Create it before the first record is written. The constructor and
-    all methods may raise `StorageError`."""
+    """Maintains and lists all index entries. Create it before any record is written. It may raise `StorageError`."""
 
     def __init__(
         self, ports: Ports, view: NodeView, storage: NodeStorage, on_disk_failed: Callable[[StorageError], None]
@@ -234,8 +233,8 @@ class IndexEntries:
     def listed(
         self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0
     ) -> tuple[list[Entry], bytes]:
-        """List the first entries of these partitions in a span. Also returns the last place that was examined, which is
-        empty if the span has no more entries. Entries that were removed in the last `removed_ms` are included."""
+        """List the first entries of these partitions in `span`, including those removed in the last `removed_ms`. Also
+        returns the last position that was examined, which is empty if the span has no more entries."""
         self._storage.commits.flush()
         prefix = build.entries_prefix(bucket)
         begin, end = prefix + span.begin, prefix + span.end if span.end else prefix_end(prefix)
@@ -243,7 +242,7 @@ class IndexEntries:
         place, size_bytes = b"", 0
         rows = self._engine.scan(Space.META, begin, end, span.reverse) if begin < end else iter(())
         if removed_ms:
-            # One entry is enough to have a key read, so list only the first that it had in the span.
+            # One entry makes the query read the key, so list only each key's first removed entry in the span.
             removed = sorted(self.removals.between(begin, end, removed_ms), reverse=not span.reverse)
             first = {row[len(prefix) + _ENTRY.unpack(value)[1] :]: (row, value) for row, value in removed}
             rows = merge(rows, sorted(first.values(), reverse=span.reverse), reverse=span.reverse)

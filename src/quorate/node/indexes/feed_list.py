@@ -5,8 +5,8 @@
     "x"  Unix time  storage key    → a timer: the value expires then, or the entry of a removed record does
     "h"                            → the last number, and the number at which each recent run of the node ended
 
-A key has one entry, so the list grows with the bucket and not with its writes. An entry outlives its record by `grace`,
-because a tombstone that arrives late may be removed soon after.
+A key has one entry, so the list grows with the bucket and not with its writes. An entry outlives its record by the time
+that tombstones are kept (`grace`), because a tombstone that arrives late may be removed soon after.
 """
 
 from __future__ import annotations
@@ -31,8 +31,7 @@ from quorate.node.store import got
 from quorate.storage.documents import load_whole, sealed
 
 RUNS_KEPT: Final = 8
-"""The number of this node's runs whose last numbers are kept. A cursor from an older run reads the list from its
-beginning."""
+"""A feed remembers its last number for this many restarts. An older cursor reads the list from the beginning."""
 LISTED_BYTES_MAX: Final = MIB
 _REMOVED: Final = 0
 
@@ -55,13 +54,13 @@ def _bytes(number: int) -> bytes:
 
 
 class Feed(Build):
-    """The build of a change feed. The constructor and all methods may raise `StorageError`."""
+    """This node's copy of one change feed. The constructor and all methods may raise `StorageError`."""
 
     def __init__(self, ports: Ports, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
         super().__init__(bucket, index, number, position)
         self._ports = ports
         head = load_whole(ports.engine, self.prefix + b"h")
-        if head is None and position:  # The last sequence number is lost, so start a new build.
+        if head is None and position:  # The last sequence number is lost, so rebuild the list from scratch.
             super().__init__(bucket, index, new_number(ports, index))
         ends: list[tuple[int, int]] = [] if head is None else msgspec.msgpack.decode(head, type=list[tuple[int, int]])
         self._ends = dict(ends[-RUNS_KEPT:])
@@ -78,7 +77,7 @@ class Feed(Build):
         """The writes that bring the rows of `key` up to date with `record` and the current time."""
         now_ms, raw = self._ports.clock.wall_ms(), load_whole(self._ports.engine, self.row_of(key))
         old = _Row() if raw is None else _decode_row(raw)
-        # The hash leaves out a register's ballot and intent, because they can change while the value stays the same.
+        # Hash the record without its Paxos and transaction state, which can change while the value stays the same.
         content = _REMOVED if record is None else xxh3_64_intdigest(encode_record(record)) or 1
         is_due = 0 < old.due_ms <= now_ms
         if content == old.content and not is_due:
@@ -118,7 +117,7 @@ class Feed(Build):
         self.due_ms = COUNT_MAX
 
     def listed(self, bucket: bytes, after: Position, limit: int) -> FeedList:
-        """The entries of a stored bucket after a position. The commit queue must be empty."""
+        """The entries of the bucket with this stored name after a position. Flush the commit queue first."""
         start = min(after.number, self._last if after.run == self._run else self._ends.get(after.run, 0))
         prefix = self.entries_prefix(bucket)
         entries: list[FeedEntry] = []

@@ -34,8 +34,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """A reader's position in one member's list."""
 
     run: Hash = 0
-    """Identifies one start of the member. A member that loses the end of its list in a crash uses those numbers
-    again."""
+    """Identifies one start of the member, which may reuse entry numbers that it lost in a crash."""
     number: Count = 0
     """The number of the last entry that was read."""
 
@@ -80,8 +79,7 @@ def encode_cursor(cursor: Cursor) -> str:
 
 
 def decode_cursor(text: str) -> Cursor:
-    """Parse a cursor, or raise `CallerError`. It has a checksum, because a damaged number would silently skip
-    changes."""
+    """Parse a cursor, or raise `CallerError`. Its checksum keeps a damaged cursor from silently skipping changes."""
     try:
         raw = urlsafe_b64decode(text + "=" * (-len(text) % 4))
         if xxh3_64_digest(raw[:-_CHECK_BYTES]) == raw[-_CHECK_BYTES:]:

@@ -1,4 +1,4 @@
-"""Collects the members' lists for a change feed, and runs the timers of this node's lists.
+"""Collects each member's list of changed keys for a change feed, and adds keys to this node's lists when they expire.
 
 Every reachable member is asked for all its entries, even members in other regions, and for partitions that it is still
 receiving. So a cursor means the same at every node and under every ring.

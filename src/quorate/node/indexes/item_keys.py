@@ -16,7 +16,7 @@ from typing import Any, Final
 EXPONENT_MIN: Final = -130
 EXPONENT_MAX: Final = 125
 PART_END: Final = b"\x00\x01"
-"""Ends each part of a term. It sorts before any continuation of the part."""
+"""Ends each attribute in an index's sort key. It sorts before any continuation of the attribute's value."""
 _COMPLEMENT: Final = bytes.maketrans(b"0123456789", b"9876543210")
 
 
@@ -41,7 +41,7 @@ def escaped(part: bytes) -> bytes:
 
 
 def term_of(item: Mapping[str, Any], attributes: Iterable[tuple[str, str]]) -> bytes | None:
-    """The item's term in an index on these (name, type) pairs, or None if the item is not in the index.
+    """The item's *term*, its sort key in an index on these (name, type) pairs, or None if it lacks one of them.
 
     No term is a prefix of another one, so a term followed by the item's key sorts by term first.
     """

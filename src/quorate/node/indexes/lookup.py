@@ -1,4 +1,4 @@
-"""Collects the entries in a span of an index from the replicas of all partitions.
+"""Collects the entries in a range of an index from the replicas of all partitions.
 
 Each member has one ordered list for all its partitions, so a query costs it one seek. Every reachable replica is asked,
 and r of each partition must answer. So the entries include those of every write that a get would see.
@@ -35,7 +35,7 @@ SPARE_ENTRIES: Final = 16
 REMOVALS_LEVEL: Final = 10
 """The feature level from which replicas list the entries that they have recently removed."""
 PRUNED_MAX: Final = 256
-"""The most entries in a listing that also checks whether their keys have expired."""
+"""Maximum entries in a reply for which the replica also checks whether the keys have expired."""
 BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
 
 
@@ -133,14 +133,14 @@ class Lookup:
         if build is None or not self._view.serves or self._node.read_only_mode.broken:
             return IndexReply(question.id, Status.NOT_READY)
         try:
-            # Flush first, because a failure to index a record moves the backfill back.
+            # Flush first: if a queued record cannot be indexed, its partition no longer counts as complete.
             self._node.storage.commits.flush()
             if not build.index.attributes:
                 self._entries.rebuild_if_clock_was_ahead(build)
             partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
             if question.removed_ms and not self._entries.removals.reaches_back(question.removed_ms):
                 return IndexReply(question.id, Status.NOT_READY)
-            # A page usually needs a further listing because keys have expired. A table's items never do.
+            # A query usually asks again because keys have expired, so check now. DynamoDB items never do.
             prunes = question.removed_ms and not build.index.attributes and not self._node.read_only_mode.reason
             limit = min(question.limit, PRUNED_MAX) if prunes else question.limit
             entries, upto = self._entries.listed(

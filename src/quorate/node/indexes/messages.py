@@ -27,7 +27,7 @@ class IndexReply(PeerReply, frozen=True, tag=131):
     """The partitions that the sender has completely stored and indexed."""
     entries: Annotated[list[Entry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
     upto: Place = b""
-    """The last place that the sender has examined. It is empty if there are no more entries."""
+    """The last position in the index that the sender has examined. Empty if there are no more entries."""
     building: bool = False
 
 
@@ -40,7 +40,7 @@ class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
     span: IndexRange
     limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
     removed_ms: Count = 0
-    """Also list the entries that were removed up to this long ago. It is sent from `REMOVALS_LEVEL` on."""
+    """Also list the entries removed up to this long ago (`removals`). Always 0 below feature level `REMOVALS_LEVEL`."""
 
     replies = (IndexReply,)
 

@@ -13,16 +13,16 @@ from quorate.base.ranges import Key
 from quorate.node.indexes.declarations import IndexType
 
 TERM_BYTES_MAX: Final = 32 * KIB
-"""The limit on the length of a term. The longest terms of DynamoDB's indexes have about 25 KB."""
+"""Maximum length of a *term*, the encoded value under which a key is indexed. DynamoDB's reach about 25 KB."""
 
 Term = Annotated[bytes, Meta(min_length=1, max_length=TERM_BYTES_MAX)]
 Entry = tuple[Term, Key]
 Place = Annotated[bytes, Meta(max_length=TERM_BYTES_MAX + KEY_BYTES_MAX + 1)]
-"""A position in an index: a term followed by a key, or any byte string that sorts between two of those."""
+"""A position in an index: a term (indexed value) followed by a key, or any byte string between two of those."""
 
 
 class IndexRange(msgspec.Struct, frozen=True, array_like=True):
-    """The places with begin ≤ place < end. An empty `end` means no upper bound."""
+    """The positions in an index with begin ≤ position < end. An empty `end` means no upper bound."""
 
     begin: Place = b""
     end: Place = b""
@@ -32,7 +32,7 @@ class IndexRange(msgspec.Struct, frozen=True, array_like=True):
         return self.begin <= place and (not self.end or place < self.end)
 
     def after(self, place: bytes) -> IndexRange:
-        """The rest of the span after `place`, in the direction of reading."""
+        """The rest of the range after `place`, in the direction of reading."""
         return IndexRange(self.begin, place, True) if self.reverse else IndexRange(place + b"\0", self.end)
 
 
@@ -46,23 +46,23 @@ class EntriesRequest(msgspec.Struct, frozen=True):
     """If it is set, all wanted keys are in this slot, and every replica of the slot must answer."""
     timeout_ms: int = 0
     age_ms: int = 0
-    """The time since the page's first listing, or 0 for that one. Entries that were removed since are listed too."""
+    """The time since the first request for this page of results, or 0. Entries removed since then are listed too."""
     members: Sequence[int] = ()
-    """The members that have answered all earlier listings of the page. No other one can add to them."""
+    """The members that have answered all earlier requests for this page. Only their answers count. Empty means all."""
 
 
 class EntriesPage(msgspec.Struct, frozen=True):
     entries: list[Entry]
-    """The entries in the order of the span. Any of them may be outdated."""
+    """The entries in the order of the requested range. Any of them may be outdated."""
     rest: IndexRange | None
-    """The part of the span that has not been listed, or None if this was the last page."""
+    """The part of the range that has not been listed, or None if this was the last page."""
     members: Sequence[int] = ()
     """The members whose lists were merged."""
 
 
 def merged(lists: Sequence[tuple[Sequence[Entry], bytes]], span: IndexRange, limit: int) -> EntriesPage:
-    """Merge the replicas' lists, up to the place that all of them have reached. Each list comes with the last place
-    that its replica has examined, which is empty if the list is complete."""
+    """Merge the replicas' lists, up to the position that all of them have reached. Each list comes with the last
+    position that its replica has examined, which is empty if the list is complete."""
     ends = [end for _, end in lists if end]
     end = (max if span.reverse else min)(ends, default=b"")
     by_place = {term + key: (term, key) for entries, _ in lists for term, key in entries}

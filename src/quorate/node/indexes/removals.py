@@ -1,7 +1,7 @@
 """Remembers the index entries that this replica has removed in the last seconds.
 
-A page of a query can take several listings. A key that moves backwards between two of them is in neither, so a later
-listing also returns the entries that were removed since the first (`data.indexes.Walk`).
+One page of a query's results can take several requests. A key whose entry moves backwards between two of them would be
+in neither, so a later request also returns the entries that were removed since the first (`data.indexes.Walk`).
 """
 
 from __future__ import annotations

@@ -118,8 +118,7 @@ class IndexService:
         found = await answers(self._peers, usable, lambda number: IndexProgressAsk(number, bucket), PROGRESS_TIMEOUT_MS)
         reports = {self._ports.number: self._partitions_done(bucket)} | {at: one.done for at, one in found.items()}
         missing = [member for member in others if member not in found]
-        # A connected member that does not answer may still be building. A disconnected one counts only if queries need
-        # it.
+        # A silent but connected member may still be indexing. A disconnected one counts only if queries need it.
         silent = list(filter(self._peers.connected, missing)) if self._have_quorums(bucket, reports) else missing
         total = (len(reports) + len(silent)) * self._view.ring.partitions
         shown = {

@@ -28,8 +28,7 @@ from quorate.node.transactions.intent_types import Pending
 from quorate.node.transactions.intents import if_committed
 
 TEXT_BYTES_MAX: Final = 1_024
-"""Longer texts are indexed by their beginning. Queries accept only shorter values, so the truncation changes no
-result."""
+"""Longer texts are indexed by their beginning. Queries accept only shorter values, so no result changes."""
 _EXPONENT_BIAS: Final = 1 << 62
 _COMPLEMENT: Final = bytes(range(255, -1, -1))
 _NO_JSON: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)

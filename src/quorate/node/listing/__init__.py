@@ -1,6 +1,6 @@
-"""Listing the keys of a bucket, page by page. Read `listing` first.
+"""Lists the keys of a bucket, page by page. Read `listing` first.
 
-A page is as true as a get of each of its keys, and every page advances the cursor.
+A page lists a key if a get with the bucket's R would find it, and every page advances the cursor.
 
 Pure modules: `messages`.
 """

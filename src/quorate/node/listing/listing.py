@@ -1,9 +1,9 @@
 """Lists one page of a bucket's keys at the coordinator.
 
-The walk visits the partitions in ring order, several at a time, and keys are sorted within each. R replicas list the
-keys of a partition, and the lists are merged. If their digests for a key differ, a get decides. So a page is as true as
-a get of each key, and costs little more than R scans. A globally sorted listing would have to visit every partition for
-each page.
+The *walk* visits the partitions in ring order, several at a time, and keys are sorted within each. R replicas list the
+keys of a partition, and the lists are merged. If their digests for a key differ, a get decides. So a page is as
+consistent as a get of each key, and costs little more than R scans. A globally sorted listing would have to visit every
+partition for each page.
 
 Any number of tombstones may lie in the way, so a page also ends after `LIST_PAGE_MS`, and may then be empty. The cursor
 is a position in the walk, and is valid on any node.
@@ -111,10 +111,9 @@ class Listing:
         self._read_bytes = 0
         """The size of the values that the page holds."""
         self._counted_bytes = 0
-        """How much of that size is already counted in the clients' memory."""
+        """How much of `_read_bytes` is already charged to the node's memory budget for clients."""
         self._scanned: dict[bytes, Stored] = {}
-        """The registers that this node has listed, by storage key. A proposal may replace one before the others
-        answer."""
+        """The `conflicts=none` records as this node listed them, since a write may replace one before peers reply."""
         self._scanned_bytes = 0
         self._begin, self._end = request.prefix + request.start, request.prefix + request.stop if request.stop else b""
         self._last_partition = node.view.ring.partitions - 1
@@ -137,12 +136,12 @@ class Listing:
             self._reply(KeysPage([], ""))  # No key can have this prefix, and peers would refuse it.
             return
         if self._partition > self._last_partition:
-            self._reply(KeysPage([], ""))  # An empty segment.
+            self._reply(KeysPage([], ""))  # This share of a parallel scan has no partitions left.
             return
         self._next_window()
 
     def _begin_walk(self) -> None:
-        """Raises `CallerError`."""
+        """Set the walk's first and last position from the cursor and the prefix. Raises `CallerError`."""
         request = self._request
         partitions = self._node.view.ring.partitions
         self._partition, self._next_key = decode_cursor(request.cursor, partitions)
@@ -165,7 +164,7 @@ class Listing:
         self._began = self._partition, self._next_key
 
     def _enter_segment(self, partitions: int) -> None:
-        """Raises `CallerError`."""
+        """Limit the walk to the partitions in `request.segment`, one share of a parallel scan. Raises `CallerError`."""
         request = self._request
         index, count = request.segment
         first, self._last_partition = index * partitions // count, (index + 1) * partitions // count - 1
@@ -196,7 +195,7 @@ class Listing:
         self._ask(positions)
 
     def _choose(self, partition: int) -> tuple[list[int], list[int]]:
-        """Return R replicas for each kind of bucket, and the unreachable ones if there are too few."""
+        """Return R replicas for each listed bucket's placement, or else the unreachable ones if there are too few."""
         node = self._node
         asked: dict[int, bool] = {}
         for bucket in node.view.listed(self._request.bucket, self._request.among):
@@ -261,7 +260,7 @@ class Listing:
         gather.send(questions)
 
     def _keep_registers(self, scanned: list[ScannedPartition]) -> None:
-        """Keep the records that this node has just listed for a range, if there is room. Raises `StorageError`."""
+        """Keep the `conflicts=none` records just listed here, if values are wanted and fit. Raises `StorageError`."""
         node, name = self._node, self._request.bucket
         self._release_registers()
         if not (self._request.values and node.view.bucket(name).serialised):
@@ -293,7 +292,7 @@ class Listing:
             or (member in self._asked[first] and all(found.partition != first for found in answers[member].partitions))
         ]
         if silent:
-            # Each attempt has fewer members to ask, so the attempts end.
+            # Retry without these members. Each retry has fewer to ask, so the retries end.
             self._silent.update(dict.fromkeys(silent, True))
             self._next_window()
             return
@@ -333,7 +332,7 @@ class Listing:
         candidates = []
         for item in merged:
             bucket = view.bucket(split_listed_key(self._request.bucket, item.key)[0])
-            # While the partition moves, a decision takes a majority of both sides, and only one side was asked.
+            # A moving partition needs a majority of its old and of its new replicas, but only one set was asked.
             if bucket.serialised and (item.digest == UNKNOWN_DIGEST or bucket.placements[partition].sides):
                 candidates.append((partition, item.key, UNKNOWN_DIGEST))
             elif item.live or self._request.deleted:
@@ -341,7 +340,7 @@ class Listing:
         return candidates
 
     def _decide(self, candidates: list[Candidate], reached: Place) -> None:
-        """Read the keys on which replicas differ, and with values all others as well; then take what the page holds."""
+        """Read the keys on which replicas differ, or all keys if values are wanted. Then add them to the page."""
         found: Found = {}
         doubtful: list[bytes] = []
         for index, (partition, key, digest) in enumerate(candidates, start=1):
@@ -415,7 +414,7 @@ class Listing:
             self._node.get(request, lambda result, key=key: on_result(key, result))  # type: ignore[misc]
 
     def _take(self, candidates: list[Candidate], found: Found, reached: Place) -> None:
-        """Take what fits into the page, and go on from there or end it."""
+        """Add the live keys to the page, up to its limit. Then reply, or continue with the next partitions."""
         for index, (partition, key, _) in enumerate(candidates, start=1):
             if key not in found:
                 continue
@@ -437,8 +436,7 @@ class Listing:
             node.ports.scheduler.call_soon(self._next_window)
 
     def _count_bytes(self) -> bool:
-        """Count the page's values in the clients' memory before waiting for peers. Returns False if there is no
-        room."""
+        """Charge the page's values to the memory budget for clients. Returns False if there is no room."""
         more = self._read_bytes - self._counted_bytes
         if more and not self._node.load.memory.begin_read(more):
             return False
@@ -464,10 +462,9 @@ class Listing:
 
 
 def merge_partition(lists: list[ScannedPartition], reverse: bool = False) -> tuple[list[ScannedKey], bytes | None]:
-    """Merge what several replicas list of one partition, and return the key up to which all have looked (None: to the
-    end). A merged key is live if any replica lists it so, and has `UNKNOWN_DIGEST` unless all list the same digest.
+    """Merge several replicas' lists of one partition. Also returns the last key that all have reached (None: the end).
 
-    If a list is incomplete, nothing can be said of keys after its end; the merge stops at the earliest such end.
+    A merged key is live if any replica lists it as live, and has `UNKNOWN_DIGEST` unless all list the same digest.
     """
     ends = [scanned.keys[-1].key for scanned in lists if not scanned.complete]
     end = (max(ends) if reverse else min(ends)) if ends else None

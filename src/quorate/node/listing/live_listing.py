@@ -1,7 +1,7 @@
-"""Keeps a listing in one bucket epoch (`node.buckets.bucket_epochs`), so that its pages never mix two.
+"""Keeps the pages of a listing from mixing a bucket's keys from before and after it was deleted or replaced.
 
-A cursor ends with the id that it belongs to, and is refused once another is live. A listing of all buckets carries the
-ring version of the last swap instead: it can continue after a delete, which only removes keys.
+A cursor ends with the id of the bucket's content (`node.buckets.bucket_epochs`), and is refused once that changes. For
+all buckets, it has the ring version of the last replacement: a delete only removes keys, so a listing can continue.
 """
 
 from __future__ import annotations

@@ -21,14 +21,13 @@ from quorate.net.checks import Checks
 from quorate.net.messages import PeerReply, PeerRequest
 
 SCAN_KEYS_MAX: Final = 10_000
-"""Keys that one scan may ask for."""
+"""Maximum number of keys that one `Scan` may ask for."""
 SCAN_PARTITIONS_MAX: Final = 64
-"""Partitions that one scan may name."""
+"""Maximum number of partitions in one `Scan`."""
 
 
 class ScanPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Keys of `partition` with `begin` ≤ key < `end`, each a key or the smallest byte string after one. An empty `end`
-    is none."""
+    """The keys of `partition` with `begin` ≤ key < `end`. An empty `end` means no upper bound."""
 
     partition: Partition
     begin: KeyBegin
@@ -36,7 +35,7 @@ class ScanPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 UNKNOWN_DIGEST: Final = 0
-"""The digest of a record that a replica cannot vouch for. It agrees with no other digest."""
+"""Sent as the digest of a record that may be damaged or undecided. It agrees with no other digest."""
 
 
 class ScannedKey(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -49,7 +48,7 @@ class ScannedKey(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class ScannedPartition(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """`complete` is false if there may be keys after the last one listed."""
+    """One replica's keys of one partition. `complete` is false if there may be keys after the last one listed."""
 
     partition: Partition
     keys: Annotated[list[ScannedKey], Meta(max_length=SCAN_KEYS_MAX)]
@@ -57,7 +56,7 @@ class ScannedPartition(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class ScanReply(PeerReply, frozen=True, tag=9):
-    """Partitions in the order asked; those that were not reached within the limit are left out."""
+    """The keys of each partition, in the order asked. Partitions beyond the scan's limit are left out."""
 
     partitions: Annotated[list[ScannedPartition], Meta(max_length=SCAN_PARTITIONS_MAX)]
 
@@ -68,7 +67,7 @@ class ScanReply(PeerReply, frozen=True, tag=9):
 
 
 class Scan(PeerRequest, frozen=True, tag=8):
-    """List keys of a bucket, or of all (`keyspace.ALL_BUCKETS`), in these partitions, in order, at most `limit`."""
+    """Asks a replica for up to `limit` keys, in order, of a bucket or of all (`keyspace.ALL_BUCKETS`)."""
 
     bucket: BucketOrAll
     prefix: KeyPart

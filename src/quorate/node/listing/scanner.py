@@ -1,4 +1,4 @@
-"""The replica's side of a listing: it scans its own records."""
+"""A replica's part in listing keys: it scans its own records for the coordinator (`listing`)."""
 
 from __future__ import annotations
 
@@ -49,10 +49,10 @@ class Scanner:
         self._send = node.ports.transport.send
 
     def scan(self, message: Scan) -> list[ScannedPartition]:
-        """The live keys asked for, partition by partition, until the limit or until enough has been looked at.
+        """List the requested live keys, partition by partition, until the limit or the scan's budget is reached.
 
-        Where a list ends before its partition does, its last key is the last that was looked at, live or not. Deleted
-        keys of `conflicts=none` buckets are listed too, because the delete may be undecided. Raises `StorageError`.
+        An incomplete list ends with the last key that was examined, live or not. Deleted keys of `conflicts=none`
+        buckets are listed too, because the delete may be undecided. Raises `StorageError`.
         """
         self._storage.commits.flush()
         now_ms = message.now_ms or self._node.ports.clock.wall_ms()
@@ -103,7 +103,7 @@ class Scanner:
         return keys, True
 
     def _is_vote(self, key: bytes) -> bool:
-        """True if the stored register is this node's durable vote, so that it counts towards a majority."""
+        """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
         return key not in self._storage.registers.syncing and not self._storage.registers.doubts(key)
 
     def _look_at(self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int) -> ScannedKey:
@@ -126,11 +126,11 @@ class Scanner:
             self._storage.records.on_damaged(stored_key)
             return ScannedKey(key, UNKNOWN_DIGEST, True)
         except msgspec.DecodeError:
-            # The checksum is right, so the record was stored undecodable. The sweep reports it.
+            # The checksum is right, so the record was stored undecodable. The periodic scan of all records reports it.
             return ScannedKey(key, UNKNOWN_DIGEST, False)
 
     def abstains(self, partition: int, bucket: bytes) -> bool:
-        """True if this node may have forgotten registers that a listing of `bucket` covers in `partition`."""
+        """True if this node may have lost `conflicts=none` writes that a listing of `bucket` covers in `partition`."""
         if not self._view.has_registers:
             return False
         names = [bucket] if bucket != ALL_BUCKETS else [DEFAULTS, *self._view.named()]

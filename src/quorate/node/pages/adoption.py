@@ -1,10 +1,10 @@
-"""*Adoption*: a write that replaces a key's whole value with a tree that was built beforehand.
+"""*Adoption*: a write that replaces a key's whole value with a tree of pages that was built beforehand.
 
 The tree's elements need a dot before the write has a coordinator. So the *builder* has its own actor, gives all
-elements the same dot, and the write adds that dot to the key's clock. A builder continues an actor only if the key's
-clock has its last write. Hence all of a builder's elements in a record have the counter that is in the record's clock.
+elements the same dot, and the write adds that dot to the key's clock. A builder reuses an actor only if the key's clock
+covers its last write, so all of a builder's elements in a record have the counter in the record's clock.
 
-A transaction's intent must not hold an adoption, because nothing would keep or move its pages.
+A transaction's intent must not hold an adoption, because nothing would keep or replicate its pages.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ class Adoption(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The payload of an `ADOPT` change."""
 
     top: Element | None = None
-    """The element that refers to the tree. With None, the key is only cleared."""
+    """The element that refers to the tree's root (`layout`). With None, the write only clears the key."""
     counter: Counter = 1
     """The counter in the dot of all elements in the tree."""
     seen: VersionVector | None = None
-    """If set, the write is refused if the key holds anything that a reader with this clock was not shown."""
+    """The clock of an earlier read. If set, the write is refused if the key holds anything which that read missed."""
 
     def changes(self) -> tuple[Change, ...]:
         """The changes that clear the key and adopt the tree. The caller may append a change of the TTL."""
@@ -110,8 +110,7 @@ class Builder(Protocol):
         ...
 
     def discard(self, key: bytes, refused: Adoption) -> None:
-        """Let the next tree reuse the dot of one that no replica has adopted. A new actor would lengthen the key's
-        clock."""
+        """Let the next tree reuse the dot of a refused one, because a new actor would lengthen the key's clock."""
         ...
 
     def keep(self, pages: PageSet) -> None:

@@ -1,10 +1,9 @@
-"""A replica's reply to a put that should replace everything, when the replica holds a paged collection beside it.
+"""Computes a replica's reply when it stores a put that should replace everything, but still holds a paged collection.
 
-The put's second round needs the counter shards among the members, or the first write of each actor. Finding either
-takes a pass over the collection. The put is stored first, and only the reply waits for that pass.
-
-A replica with many shards replies with the roots of its trees instead. The coordinator fetches them, and keeps them as
-the put's observed resets (`mark_trees`).
+The coordinator then sends a second round (`node.plain.second_round`), for which it needs the collection's counter
+shards (`node.crdt.sums`), or the first write of each actor. Finding either takes a pass over the collection. Only the
+reply waits for that pass. A replica with many shards replies with the roots of its trees instead, and the coordinator
+keeps those trees as a record of the increments that the put has reset (`reset_trees`).
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ def conflict_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> To
 
 
 def told_by_trees(conflict: PagedConflict) -> Told | None:
-    """The reply with whole trees in place of observed resets, if there are many. None if it needs `telling`."""
+    """A reply that names whole trees, if they have too many counter shards to list. If None, use `telling`."""
     trees = [with_order(top, tree.EMPTY) for top in trees_of(conflict.merged) if sums_in([top])]
     if conflict.keeps_elements or sums_in(trees) <= reset_trees.inline_resets_max(paged_in(trees[0]).fanout):
         return None
@@ -60,16 +59,14 @@ def told_by_trees(conflict: PagedConflict) -> Told | None:
 
 
 def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
-    """A record that, when merged, removes the members which replicas have reported, and keeps their `copies` as reset
-    trees."""
+    """A record whose merge removes the members that replicas have reported. It keeps `copies` as reset trees."""
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
     return Record(clock, [], reset_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
 
 
 def _may_have_sums(rows: Rows) -> bool:
-    """False if a leaf has no counter shards. It decodes the leaf as one array, which is much faster than building
-    elements."""
+    """False if a leaf has no counter shards. Decoding it as one array is much faster than building its elements."""
     try:
         _decode_assigned(b"".join([b"\xdd", len(rows).to_bytes(4, "big"), *[row[1] for row in rows]]))
     except msgspec.DecodeError:

@@ -1,4 +1,4 @@
-"""The result of a long write that was computed in steps (`long_writes`), before the write itself runs."""
+"""An *incremental write* changes so many members that its result is computed in advance, in steps (`long_writes`)."""
 
 from __future__ import annotations
 
@@ -12,19 +12,18 @@ from quorate.node.versions.write_rules import Rules
 
 
 class IncrementalWrite:
-    """A precomputed write. It is only a cache: a write that finds another record or actor does all the work itself."""
+    """A precomputed write. It is only a cache: if the record or the actor has changed since, the write ignores it."""
 
     def __init__(
         self, base: Record | None, changes: tuple[Change, ...], event: tuple[Actor, int, int], linear: bool
     ) -> None:
-        """`event` is the write's actor, its HLC time, and the Unix time in ms. `linear` is true for
-        `conflicts=none`."""
+        """`event` is the write's actor, HLC time and Unix time in ms. `linear` means `conflicts=none`."""
         self.base = base
         self.changes = changes
         self.event = event
         self._linear = linear
         self.minted: Actor = 0
-        """The actor, if it was newly minted. The write uses it instead of minting another."""
+        """The actor, if one was created for this write; otherwise 0. The write uses it instead of creating another."""
         self.outcomes: list[Outcome] | CallerError | None = None
         """The outcome of each change. None if the steps have not finished, or the write cannot be divided."""
         self.result: Record | None = None

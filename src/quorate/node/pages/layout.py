@@ -1,10 +1,10 @@
-"""How the elements of a large collection are laid out in trees.
+"""How the elements (`node.crdt`) of a large collection are laid out in trees of pages (`tree`).
 
 In a *paged* record, one element, the *top*, takes the place of all elements of a type. Its name is the type's byte, its
 time is that of the newest element, and its value is a `Paged`. So a key's type and TTL can be read without any page.
 
 The tree has one row per name, with all elements of that name. A sorted set has a second tree, ordered by score. A
-record with reset trees (`mark_trees`) is paged too, even if it holds a string or a tombstone.
+record that keeps trees of removed counters (`reset_trees`) is paged too, even if it holds a string or a tombstone.
 """
 
 from __future__ import annotations
@@ -54,8 +54,7 @@ def is_paged(record: Record | None) -> bool:
 
 
 def are_paged(elements: Elements) -> bool:
-    """True if `elements` refer to trees. One element decides, because either all types of a record are paged or none
-    is."""
+    """True if `elements` refer to trees. One element decides, because a record pages all its types or none."""
     for element in reversed(elements):
         if element.name[:1] not in _NEVER_PAGED and element.name != EXPIRY:
             value_type = type(element.value)
@@ -207,7 +206,7 @@ def built(pages: PageSet, elements: Elements, fanout: int) -> Element | None:
 
 
 def split(pages: PageSet, elements: Elements, fanout: int) -> tuple[Elements, dict[bytes, Element]]:
-    """The elements that are never paged, and the top of a tree for each other type. Missing trees are built."""
+    """Return the elements that are never paged, and the top of a tree for each other type, building it if needed."""
     kinds = groupby([element for element in elements if can_be_paged(element.name)], lambda element: element.name[:1])
     if are_paged(elements):
         trees = {kind: next(group) for kind, group in kinds}
@@ -217,7 +216,7 @@ def split(pages: PageSet, elements: Elements, fanout: int) -> tuple[Elements, di
 
 
 def joined(others: Iterable[Element], more: Iterable[Element | None]) -> Elements:
-    """Both groups of elements in the order of a record. They must not share a name."""
+    """Combine two groups of elements, sorted by name as in a record. The groups must not share a name."""
     return tuple(sorted([*others, *[element for element in more if element is not None]], key=_name))
 
 

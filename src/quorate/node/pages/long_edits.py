@@ -43,7 +43,7 @@ class LongEdit:
 
     def __init__(self, pages: PageSet, top: Element | None, fanout: int) -> None:
         self.top = top
-        """The top of the edited tree. Its tree by score is up to date only after `settle`."""
+        """The element that refers to the edited tree. A sorted set's tree by score lags until `settle` is called."""
         self._pages = pages
         self._fanout = fanout
         self.backlog: dict[bytes, Row | None] = {}
@@ -53,7 +53,7 @@ class LongEdit:
         return [] if self.top is None else layout.roots_of((self.top,))
 
     def postponing(self, work: Callable[[], T]) -> T:
-        """Run `work`, but only collect its edits of the tree by score."""
+        """Run `work`, and collect its edits of the tree by score in `backlog` instead of applying them."""
         outer, self._pages.backlog = self._pages.backlog, self.backlog
         try:
             return work()

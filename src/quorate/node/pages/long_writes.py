@@ -1,8 +1,7 @@
 """Computes a write of many members in steps, between which the node serves other requests.
 
 Each step is an ordinary write of some members, on the result of the previous step. All steps use the same dot and time,
-so together they are one write. Nothing is visible until the write itself runs and finds the result
-(`IncrementalWrite`).
+so they form one write. Nothing is visible until the real write runs and uses the result (`IncrementalWrite`).
 """
 
 from __future__ import annotations
@@ -47,8 +46,7 @@ _ACTIONS: Final = (ASSIGN, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
 _REMOVALS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)
 _SORTED_PER_STEP: Final = 4_096
 _RESETS_PER_CHUNK: Final = 2_048
-"""Each step copies all observed resets of the record. So it takes one more chunk of members for every so many of
-them."""
+"""A step takes one more chunk of members per this many observed resets (`node.crdt.sums`), as it copies them all."""
 
 Steps = Iterator[list[bytes]]
 """Each step yields the roots of the trees that the next step needs."""
@@ -72,7 +70,7 @@ def precomputing(
         try:
             replies, written = order.postponing(partial(_written, pages, record, changes, incremental, rules, fanout))
         except CallerError as error:
-            # Earlier steps may have uncovered another type, which an undivided write would not have seen.
+            # Earlier steps may have exposed a hidden value of another type. Then let the write run undivided.
             incremental.outcomes = None if result is not None and isinstance(error, WrongType) else error
             return
         for place, outcome in zip(places, replies, strict=True):

@@ -28,7 +28,7 @@ _CHUNK_MEMBERS_MAX: Final = 4_096
 _CHUNK_BYTES: Final = 1 << 20
 TOO_MUCH: Final = f"a command reads at most {COLLECTION_READ_BYTES_MAX} bytes of collections; scan, or read a range"
 ONE_VALUE_BYTES_MAX: Final = ELEMENTS_BYTES_MAX + layout.SCORE_BYTES * ELEMENTS_MAX
-"""The most that an unpaged collection can hold. Its own limit does not count scores."""
+"""Maximum size of an unpaged collection, including the scores that `ELEMENTS_BYTES_MAX` leaves out."""
 TOO_LARGE_FOR_ONE_VALUE: Final = (
     f"a collection of more than {ELEMENTS_MAX} members or {ONE_VALUE_BYTES_MAX} bytes cannot be read, copied or"
     " renamed as one value; scan it, or use `quorate export`"
@@ -65,8 +65,7 @@ class Members:
         return self.elements[starts[min(begin, len(starts) - 1)] : starts[min(max(begin, end), len(starts) - 1)]]
 
     def between(self, low: bytes, high: bytes, limit: int = -1, reverse: bool = False) -> Elements:
-        """The elements of the first `limit` members (-1: all) with low ≤ name < high. With `reverse`, from the end
-        backwards."""
+        """The elements of up to `limit` members (-1: all) with low ≤ name < high. `reverse` starts at the end."""
         begin, end = self.index(low), self.index(high)
         if 0 <= limit < end - begin:
             begin, end = (end - limit, end) if reverse else (begin, begin + limit)
@@ -113,8 +112,7 @@ class PagedMembers(Members):
 
     @property
     def shown(self) -> Paged:
-        """The trees that readers see: without expired members, and with resets applied. Usually they are the stored
-        trees."""
+        """The trees as readers see them: without expired members and reset increments. Usually the stored ones."""
         if self._shown is None:
             pages, stored = self.pages, paged_in(self._top)
             top: Element | None = self._top

@@ -1,4 +1,4 @@
-"""Merges records that may be paged. Only the pages in which they differ are read.
+"""Merges two records, the *sides*, whose collections may be in trees of pages. Only pages that differ are read.
 
 A merge of very different copies takes many steps, during which both may change. The next merge then starts from the
 result (`Merge`), and looks only at the members that have changed since.
@@ -25,7 +25,7 @@ SHORT_MERGE_STEPS: Final = 2
 """A merge with more steps than this must not run in one iteration of the event loop."""
 
 Trees = dict[bytes, Element]
-"""Maps the byte of a type to the top of its tree."""
+"""Maps the byte that identifies a collection's type to the element that refers to its tree (`layout`)."""
 _Changes = Iterator[tuple[Named, Named]]
 """For each step of a merge, the elements before and after it."""
 
@@ -34,7 +34,7 @@ class _Side(NamedTuple):
     clock: VersionVector
     trees: Trees
     new_resets: Elements = ()
-    """The reset trees that this side lacks, and gets from the other."""
+    """The trees of removed counters (`reset_trees`) that this side lacks, and gets from the other."""
 
     @property
     def roots(self) -> list[bytes]:
@@ -61,8 +61,7 @@ class Merge(NamedTuple):
 
 
 def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = None) -> Record:
-    """Merge two records in one go. If the result equals `left` or `right`, that object is returned. Raises
-    `PagesMissing`.
+    """Merge two records in one step. A result that equals `left` or `right` is that object. Raises `PagesMissing`.
 
     The result is paged if either side is, so that copies with the same elements end up with the same bytes.
     """
@@ -78,8 +77,7 @@ def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = 
 
 
 def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fanout: int) -> Record | None:
-    """Merge two successors of `base`, at the cost of only what `record` has changed. None if that is too much for one
-    step."""
+    """Merge two successors of `base`, reading only what `record` has changed. None if that takes too many steps."""
     if not is_paged(record) and not is_paged(result):
         return sync(record, result)
     old, new = _head_and_sides(pages, base, result, fanout)[2]
@@ -94,8 +92,7 @@ def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fano
 
 
 def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Generator[list[bytes], None, Merge]:
-    """The steps that merge two records, of which at least one is paged. Each yields the roots that the next one
-    needs."""
+    """Merge two records, at least one of them paged, in steps. Each step yields the roots that the next one needs."""
     fanout = min([layout.fanout_of(side) for side in (left, right) if is_paged(side)])
     head, (left_elements, right_elements), sides = _head_and_sides(pages, left, right, fanout)
     mine, theirs = sides[0].trees, sides[1].trees
@@ -103,7 +100,7 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
     earlier = _if_valid(earlier, sides, fanout)
     trees: Trees = {}
     for kind in sorted({*mine, *theirs}):
-        # Edit the tree of the later side, which usually lacks little.
+        # Edit the tree of the side that was written last, which usually needs the fewest changes.
         base, other = sides[::-1] if context_of(left).time < context_of(right).time else sides
         top, changes = _plan(pages, kind, base, other, fanout, earlier, sides)
         edit = LongEdit(pages, top, fanout)
@@ -147,10 +144,9 @@ def _roots(several: Iterable[Trees]) -> list[bytes]:
 
 
 def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) -> Merge | None:
-    """`earlier`, with its sides in the order of `sides`, if its result is still right for unchanged members. Otherwise
-    None.
+    """Return `earlier`, ordered like `sides`, if its result still holds for unchanged members; otherwise None.
 
-    That holds if each side has learned nothing new about the writes that the other had, and lacks the same reset trees.
+    It holds if neither side has since received writes that only the other had, and both lack the same reset trees.
     """
     if earlier is None or any(paged_in(top).fanout != fanout for top in earlier.trees.values()):
         return None
@@ -211,8 +207,7 @@ def _knows_all(side: _Side, owner: _Side, kind: bytes) -> bool:
 
 
 def _knows_none(side: _Side, owner: _Side, kind: bytes) -> bool:
-    """True if `side` has seen no element in the tree of `owner`. A builder's elements all have its last dot
-    (`adoption`)."""
+    """True if `side` has seen no element of `owner`'s tree. A prebuilt tree has only one dot (`adoption`)."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
 
@@ -256,7 +251,7 @@ def _merged_again(
 
 
 def _with_resets(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Named:
-    """`merged`, after applying each side's reset trees to the shards that only the other side has."""
+    """`merged`, with each side's counter resets (`reset_trees`) applied to increments that only the other has."""
     merged.update(reset_trees.with_resets_applied(pages, merged, one.new_resets, other.clock))
     merged.update(reset_trees.with_resets_applied(pages, merged, other.new_resets, one.clock))
     return merged

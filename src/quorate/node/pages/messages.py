@@ -46,7 +46,7 @@ class PagesOffer(PeerMessage, frozen=True, tag=73):
     key: StorageKey
     roots: PageIds
     holder: Annotated[int, Meta(ge=1)]
-    """Identifies the build. These roots replace those that it has offered before."""
+    """Identifies the tree under construction. These roots replace those offered earlier with the same number."""
 
     replies = (WriteReply,)
     checks_key = True

@@ -1,5 +1,4 @@
-"""Errors after which an operation on pages can be repeated. They are apart because compiled modules cannot define
-them."""
+"""Errors after which an operation on pages can be repeated. Compiled modules cannot define exceptions."""
 
 from __future__ import annotations
 
@@ -16,13 +15,12 @@ class PagesMissing(StorageError):
     def __init__(self, pages: Any, ids: Sequence[bytes]) -> None:
         super().__init__("this node lacks a part of the collection")
         self.pages = pages
-        """The operation's `PageSet`, to which fetched pages are added. Its module imports this one."""
+        """The operation's `PageSet`, to which fetched pages are added. It is untyped to avoid an import cycle."""
         self.ids = ids
 
 
 class LongMerge(PagesMissing):
-    """A peer's `record` differs too much from this node's to merge at once. The merge must first be prepared in
-    steps."""
+    """A peer's `record` differs too much from this node's to merge in one step. Prepare the merge, then retry."""
 
     def __init__(self, pages: Any, roots: Sequence[bytes], record: Record) -> None:
         super().__init__(pages, roots)

@@ -1,11 +1,11 @@
-"""The log of one key's latest pages, which saves a busy key from storing pages that are replaced at once.
+"""A log of one key's newest pages, so that a busy key need not store pages that the next write replaces.
 
 A write changes one row in each of up to ten pages, and the next write replaces most of them again. So a busy key gets
-one small *entry* per write, with a patch for each new page. Only the pages that are still needed some seconds later are
-built and stored (`node.pages.replica.writer`).
+one small *entry* per write, with a patch for each new page. Periodically the entries are *sealed*, or marked for
+removal, and only the pages that are still needed seconds later are built and stored (`node.pages.replica.writer`).
 
-An entry is the number of its pages (1 byte), their ids, and a MessagePack list of their patches. The base of a patch is
-stored, or is in an earlier entry. Each page that is built is checked against its id.
+An entry is the number of its pages (1 byte), their ids, and a MessagePack list of their patches. The page to which a
+patch applies, its *base*, is stored or is in an earlier entry. Each page that is built is checked against its id.
 """
 
 from __future__ import annotations
@@ -82,8 +82,7 @@ class Entry:
         self.encoded = encoded
 
     def patch_of(self, page: bytes) -> tuple[bytes, list[Edit]]:
-        """The id of the base of `page` (empty for a whole page), and the edits to apply. Raises
-        `msgspec.DecodeError`."""
+        """The id of the page's base (empty if logged whole), and the edits to it. Raises `msgspec.DecodeError`."""
         encoded = self.encoded
         place, patches = (encoded.find(page, 1) - 1) // ID_BYTES, _decode_list(encoded[1 + encoded[0] * ID_BYTES :])
         if place >= len(patches):
@@ -102,7 +101,7 @@ class PageLog:
         self.pages: dict[bytes, Entry] = {}
         """Maps the id of a page to the first entry that has it."""
         self.sealed = 0
-        """Entries with lower numbers are about to be removed."""
+        """Entries with numbers below this one are sealed, and will be removed."""
         self.needed: dict[bytes, None] = {}
         """The pages that must be stored before any entry is removed, together with the logged pages below them."""
 

@@ -23,9 +23,9 @@ Rows = list[Row]
 Edit = tuple[int, int, bytes]
 """Replaces the bytes from a start to an end offset in an encoded page."""
 Selected = tuple[Element, Element | None]
-"""The top of a tree, and the top of a selection from it (`selections`), or None if the selection is empty."""
+"""A tree and a filtered copy of it (`selections`), each as the element that refers to it. An empty copy is None."""
 Selections = dict[tuple[bytes, Hashable], Selected]
-"""Finished selections, by the byte of their type and their `Selection`."""
+"""Finished filtered copies of trees, by the byte of the collection's type and the filter (`selections.Selection`)."""
 
 PAGES: Final = b"\xff\xff\xff"
 ID_BYTES: Final = 16
@@ -122,8 +122,7 @@ def _ignore(key: bytes, root: bytes) -> None:
 
 
 class PageSet:
-    """One operation's view of a key's pages: the stored ones, and those that it has made or fetched. It stores
-    nothing."""
+    """One operation's view of a key's pages: those on disk, and those it has made or fetched. It writes nothing."""
 
     __slots__ = (
         "_cached",
@@ -173,15 +172,13 @@ class PageSet:
         self.misses = 0
         """How often this operation has had to fetch pages."""
         self.backlog: dict[bytes, Row | None] | None = None
-        """While this is set, edits of a sorted set's tree by score are collected here instead of applied
-        (`long_edits`)."""
+        """If set, collects the edits of a sorted set's tree by score, to be applied later (`long_edits`)."""
         self.incremental: IncrementalWrite | None = None
         """The precomputed result of the write that is about to run, if there is one."""
         self.requires_steps = False
-        """If true, a long write of a register raises `NeedsSteps` unless it has been precomputed."""
+        """If true, a `conflicts=none` write of many members raises `NeedsSteps` unless it was precomputed."""
         self.selections: Selections | None = None
-        """The selections that were made for this operation. None if it cannot wait for any, and makes each in one
-        step."""
+        """Filtered trees (`selections`) prepared for this operation. None if it must compute them inline."""
 
     def find(self, page: bytes) -> Rows | None:
         made = self.made.get(page)
@@ -216,8 +213,7 @@ class PageSet:
         return page
 
     def make_changed(self, page: bytes, rows: Rows, place: int, new: Rows) -> tuple[bytes, Rows]:
-        """Make a copy of `page`, whose content is `rows`, with `new` in place of one row. Returns its id and its
-        rows."""
+        """Copy `page`, whose content is `rows`, with `new` in place of one row. Returns the copy's id and rows."""
         level, earlier = LEAF - page[0], self.made.get(page)
         after = rows.copy()
         if len(new) == 1:
@@ -260,8 +256,7 @@ class PageSet:
 
 
 def page_key(key: bytes, page: bytes = b"") -> bytes:
-    """The engine's key for a page of the storage key `key`. It sorts after all partitions. Without `page`, the
-    prefix."""
+    """The engine's key for a page of `key`, or without `page` the prefix of all. It sorts after all partitions."""
     return PAGES + len(key).to_bytes(2, "big") + key + page
 
 

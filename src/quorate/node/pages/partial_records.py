@@ -1,9 +1,9 @@
-"""Writes to paged records. The rules for elements (`node.crdt`) run on a *partial record*, and know nothing of pages.
+"""Writes to paged records (`layout`). The rules for elements (`node.crdt`) see no pages, only a *partial record*.
 
-A partial record is an ordinary record with the expiry, the observed resets, and the elements that the write names. All
-other elements of a type are represented by two *stand-ins*, with the times of the oldest and the newest. So the rules
-can see the key's type and whether it is alive. What they do to the stand-ins is then done to the elements that these
-represent. Reset trees are left out, because the counter shards already reflect them.
+A partial record is an ordinary record with the expiry, the observed resets (`node.crdt.sums`), and the elements that
+the write names. Two *stand-ins*, with the times of the oldest and the newest, represent all other elements of a type.
+So the rules can see the key's type and whether it is alive. What they do to the stand-ins is then done to the elements
+that these represent. `reset_trees` are left out, because the counters already reflect them.
 """
 
 from __future__ import annotations
@@ -38,8 +38,7 @@ _SMALL: Final = 256
 
 
 def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterable[Change] | None = None) -> Record:
-    """`record`, paged if it has grown large. `changes` are all that is new in it. With `fanout` 0, it is never
-    paged."""
+    """`record`, paged if it has grown large and `fanout` is not 0. `changes`, if given, are all that is new in it."""
     if not fanout or len(record.elements) < 3 or is_paged(record):
         return record
     elements_max = fanout * fanout // 8  # 128 at the default fanout.
@@ -60,7 +59,7 @@ def _is_large(change: Change) -> bool:
 
 
 def refuse_oversized_pages(pages: PageSet, known: int) -> None:
-    """Only names that were chosen for their hashes make a page too large to send. `known`: pages made before."""
+    """Raise `CallerError` if a page made after the first `known` is too large to send. Only crafted names do that."""
     count = len(pages.made) - known
     for made in islice(reversed(pages.made.values()), count) if known else pages.made.values():
         if len(made.encoded) > PAGE_BYTES_MAX:
@@ -70,8 +69,7 @@ def refuse_oversized_pages(pages: PageSet, known: int) -> None:
 class PartialRecord:
     """The partial record of a paged record, or of several copies of one key.
 
-    With several copies, it also includes the first elements in which they differ, and all use the first copy's
-    stand-ins.
+    Several copies share the first one's stand-ins, and also include the first elements in which they differ.
     """
 
     def __init__(
@@ -83,8 +81,7 @@ class PartialRecord:
         now_ms: int,
         rules: Rules,
     ) -> None:
-        """`actor` will apply `changes` to the first of `records`. At least one of them must be paged. Raises
-        `PagesMissing`."""
+        """`actor` will apply `changes` to `records[0]`. At least one record is paged. Raises `PagesMissing`."""
         self._pages = pages
         self._now_ms = now_ms
         self._actor = actor
@@ -180,8 +177,7 @@ class PartialRecord:
         return names
 
     def _names_with_resets(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
-        """The names of the members that the write must read to update the record's observed resets. Each may cost a
-        page."""
+        """The members that the write must read to update the observed resets. Each may cost a page read."""
         resets = [observed for record in records for observed in observed_resets_in(record.elements)]
         if resets and len(records) == 1 and not linear:
             written = [element for named in self._named.values() for group in named.values() for element in group]
@@ -195,8 +191,7 @@ class PartialRecord:
         return {observed.name for observed in resets}
 
     def _piled_up(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
-        """The names of further members from older key epochs. During a partition, a write counts them to choose which
-        stay."""
+        """More expired members, older than `before`. During a network partition, a write limits how many stay."""
         found: list[bytes] = []
         for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_be_below):
             found += [row[0] for row in rows if row[3] < before and row[0] not in names]
@@ -205,7 +200,7 @@ class PartialRecord:
         return found
 
     def _shards_to_observe(self, top: Element, changes: list[Change], actor: Actor) -> Named:
-        """The other actors' counter shards that a reset or a new TTL must observe one by one (`node.crdt.sums`)."""
+        """The other actors' counter shards (`node.crdt.sums`) whose totals a reset or a new TTL must record."""
         count = foreign_sums(top, actor) if any(map(_observes_all_shards, changes)) else 0
         if not count or self._becomes_reset_tree(top):
             return {}
@@ -221,8 +216,7 @@ class PartialRecord:
         return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
 
     def _stand_ins_for(self, top: Element, names: set[bytes], exact: bool) -> Elements:
-        """The stand-ins for the members of `top` that are not in `names`. Unless `exact`, just one with the tree's
-        time."""
+        """The stand-ins for the members of `top` outside `names`. Unless `exact`, just one, with the newest time."""
         paged, named = paged_in(top), self._named[top.name]
         if len(named) == paged.count:
             return ()
@@ -239,8 +233,7 @@ class PartialRecord:
         return tuple(elements)
 
     def whole(self, write: ElementWrite, built_on: Record) -> Record:
-        """The whole record after `write` has changed the partial record `built_on`. Raises `PagesMissing`,
-        `CallerError`."""
+        """The full record after `write` has changed the partial `built_on`. Raises `PagesMissing`, `CallerError`."""
         pages, known = self._pages, len(self._pages.made)
         resets = self.reset_trees_after(write.event, built_on) if write.changed else self._reset_trees
         partial_record = write.result()
@@ -260,7 +253,7 @@ class PartialRecord:
                 selection = self._staying(built_on, write.event)
                 top = selected(pages, top, selection)
                 if kind == SORTED_SET and pages.backlog is not None:
-                    pages.backlog.clear()  # A selection's tree by score is already complete.
+                    pages.backlog.clear()  # A filtered tree (`selections`) already has a complete tree by score.
                 before = layout.by_name([element for group in before.values() for element in selection.of(group)])
             trees.append(layout.changed(pages, top, before, after, self._fanout))
         others, resets = self._with_fewer_resets(partial_record, resets, write.event)
@@ -274,8 +267,7 @@ class PartialRecord:
         return Record(partial_record.clock, partial_record.siblings, layout.joined(others, [*resets, *trees]))
 
     def _whole_if_plain(self, partial_record: Record) -> Record | None:
-        """The fast path of `whole`. None if the write has left observed resets, or the collection may have become
-        small."""
+        """The fast path of `whole`. None if there are observed resets, or the collection may have become small."""
         top, elements = self._elements[1], partial_record.elements
         kind = top.name
         stand_ins = self._stand_ins[kind]
@@ -294,8 +286,7 @@ class PartialRecord:
         return Record(partial_record.clock, partial_record.siblings, (elements[0], changed))
 
     def reset_trees_after(self, event: ElementEvent, built_on: Record) -> Elements:
-        """The reset trees after `event`. Call it before the event's `result`, to which it may add a floor. Raises
-        `CallerError`."""
+        """The `reset_trees` after `event`. Call it before `event.result`, as it adds resets. Raises `CallerError`."""
         if not event.merges:
             return ()
         event.new_resets += self._floor
@@ -330,12 +321,12 @@ class PartialRecord:
         return others, trees
 
     def _has_removed(self, observed: ObservedReset, after: Elements) -> bool:
-        """True if `observed` is a reset, not a checkpoint, and the write has removed its counter shard."""
+        """True if `observed` records a reset rather than a new TTL, and the write has removed the counter shard."""
         is_named = observed.name in self._named.get(observed.name[:1], ())
         return observed.reset and is_named and reset_trees.has_ended(observed, after)
 
     def _staying(self, built_on: Record, event: ElementEvent) -> Selection:
-        """Selects the elements that stay when a write has dropped some key epochs."""
+        """The filter for the elements that stay when a write drops expired ones (`node.expiry.key_epochs`)."""
         found = key_epoch_of(built_on, self._now_ms)
         return Selection(found.since if found.lives else event.keeps_from, gap=event.gap)
 
@@ -355,8 +346,7 @@ class RecordWrite:
         fanout: int,
         size_bytes: int = -1,
     ) -> None:
-        """`event` is the write's actor, its HLC time, and the Unix time in ms. With `fanout` 0, an unpaged record stays
-        unpaged.
+        """`event` is the write's actor, HLC time and Unix time in ms. With `fanout` 0, an unpaged record stays so.
 
         Raises `PagesMissing`, `CallerError`.
         """
@@ -369,7 +359,7 @@ class RecordWrite:
             if self._adoption.top is not None:
                 time = max(time, self._adoption.top.time + 1)
             elif self._adoption.seen is not None and _may_be_prolonged(record, now_ms, rules):
-                raise CallerError(adoption.HAS_CHANGED)  # The move then removes only the members that it has read.
+                raise CallerError(adoption.HAS_CHANGED)  # A move then removes only the members it has read.
         self._precomputed: Record | None = None
         incremental = pages.incremental
         if incremental is not None and incremental.fits(record, changes, actor, rules.linear):
@@ -400,7 +390,7 @@ class RecordWrite:
 
     def _adopted(self, top: Element, counter: int) -> Record:
         event = self.elements.event
-        event.since = top.time  # Begin the key epoch at the tree's time, or its elements would count as expired.
+        event.since = top.time  # Start the key's lifetime at the tree's time, or its elements would seem expired.
         partial_record = self._partial
         resets: Elements = (
             () if partial_record is None else partial_record.reset_trees_after(event, partial_record.records[0])
@@ -410,8 +400,7 @@ class RecordWrite:
 
 
 def _may_be_prolonged(record: Record | None, now_ms: int, rules: Rules) -> bool:
-    """True if a paged record has expired members that a write must keep, because an extension of their TTL may still
-    arrive."""
+    """True if a write must keep expired members of a paged record, because a TTL extension may still arrive."""
     since = hidden_before(record, now_ms) if record is not None and is_paged(record) and not rules.linear else 0
     return bool(since) and (bool(rules.apart_since_ms) or now_ms < (since >> LOGICAL_BITS) + EXPIRED_KEPT_MS)
 
@@ -422,8 +411,7 @@ def _observes_all_shards(change: Change) -> bool:
 
 
 def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
-    """True for the usual write: it changes members of a live collection whose record has only an expiry and one
-    tree."""
+    """True if `changes` only edit members of a live collection whose record has just an expiry and one tree."""
     elements = record.elements
     if len(elements) != 2:
         return False

@@ -1,8 +1,8 @@
-"""Puts and deletes of a whole value, on a key that holds a paged collection in an always-writable bucket.
+"""Puts and deletes of a whole value, on a key that holds a paged collection (`layout`) in an always-writable bucket.
 
-Usually they replace all members, and read no page. But a context may cover only some members, and a put must observe
-the counter shards that it removes (`node.crdt.sums`). Both are selections, which are made in steps. The put then runs
-on a partial record: those shards, and *stand-ins* for the members that stay.
+Usually they replace all members, and read no page. But a context may cover only some members, and a put must record the
+totals of the counter shards that it removes (`node.crdt.sums`). Both need a filtered tree (`selections`). The put then
+runs on a *partial record*: those shards, and a few *stand-ins*, dummy elements for the members that stay.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from quorate.storage.element_types import Element, Elements, ObservedReset
 
 
 def trees_of(record: Record) -> list[Element]:
-    """The tops of the trees that hold the members of `record`."""
+    """The elements of `record` that refer to its trees of members. Empty if it is not paged."""
     return [element for element in record.elements if can_be_paged(element.name)] if is_paged(record) else []
 
 
@@ -35,7 +35,7 @@ def sums_in(trees: Iterable[Element]) -> int:
 
 
 def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
-    """True if `record` shows that an earlier attempt has done `request`. The put then removes nothing."""
+    """True if `record` shows that an earlier attempt has applied `request`. The put then removes nothing."""
     if not request.operation:
         return False
     done, replaces_all = has_operation(record, request.operation), request.context is None or last_write_wins
@@ -82,15 +82,14 @@ def without_older(pages: PageSet, record: Record, since: int) -> Record:
 
 
 def as_reset_tree(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
-    """The trees that become reset trees if `actor` removes all members except those in the trees `kept`."""
+    """The trees to keep as `reset_trees` if `actor` removes all members except those in the trees `kept`."""
     held, left = reset_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
     removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
     return [top for top, count in removed if reset_trees.becomes_reset_tree(top, count, held, record.elements)]
 
 
 def resets_after(record: Record, partial_record: Record, trees: list[Element], replaced: VersionVector) -> Elements:
-    """The reset trees after a put has turned `record` into `partial_record`. `trees` are the ones to add. Raises
-    `CallerError`."""
+    """The `reset_trees`, plus `trees`, after a put has turned `record` into `partial_record`. Raises `CallerError`."""
     seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
     events = [one for one in partial_record.siblings if not covers(record.clock, *one.dot)]
     time = max(context_of(record).time, context_of(partial_record).time)
@@ -119,10 +118,9 @@ def removed_sums(
 
 
 def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
-    """The elements that `node.crdt.sums.lacks_totals` must see. Raises `LongSelection`, `PagesMissing`.
+    """A sample of the elements for `node.crdt.sums.lacks_totals`. Raises `LongSelection`, `PagesMissing`.
 
-    They are enough to tell a large collection from a small one, and include more grown shards than `context` has totals
-    for.
+    It shows whether the collection is large, and whether more counters have grown than `context` has totals for.
     """
     firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
     grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
@@ -136,8 +134,7 @@ def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Con
 def for_resets(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
-    """The staying members that the resets `more` refer to, and those of the record's own resets if some may be
-    dropped."""
+    """The members in `kept` that the observed resets `more` name, or that resets which the put may drop name."""
     resets = (
         [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
     )
@@ -149,16 +146,14 @@ def for_resets(
 
 
 def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
-    """For each actor in `trees`, stand-ins with the earliest dots that it may have there beyond `seen`.
+    """For each actor in `trees`, stand-ins with the earliest dots that its elements can have beyond `seen`.
 
-    They keep the put's new context from covering any real element. It may also leave out writes whose elements are
-    gone.
+    They keep the put's new context from covering any real element, though it may then omit some removed ones.
     """
     elements = []
     for top in trees:
         for actor, _, _ in paged_in(top).writers:
-            # The new context may cover a sibling, whose actor has no earlier element that stays. So add a stand-in
-            # after it too.
+            # The new context may cover a sibling, so also add a stand-in with the dot that follows it.
             known = [seen.get(actor, 0), *[one.counter for one in record.siblings if one.actor == actor]]
             counters = [end_of_block(counter) + 1 for counter in known]
             elements += [Element(top.name, actor, one, top.time) for one in counters if one <= record.clock[actor]]
@@ -166,8 +161,7 @@ def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> 
 
 
 def partial_record_of(record: Record, members: Iterable[Element]) -> Record:
-    """A paged `record` with `members` in place of all its trees. Of two elements with one name and dot, the last is
-    kept."""
+    """`record` with `members` in place of its trees. Of two elements with the same name and dot, the last stays."""
     places = {place_of(element): element for element in members}
     return with_members(record, tuple([places[place] for place in sorted(places)]))
 

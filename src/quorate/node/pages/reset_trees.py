@@ -1,16 +1,17 @@
-"""*Reset trees*: observed resets (`node.crdt.sums`) that are too many to store in the record.
+"""*Reset trees* replace observed resets that are too many to store in the record.
 
-A reset or a new TTL has seen exactly the counter shards in the collection's tree. So it keeps that tree in place of one
-observed reset per shard, at constant cost. A write that removes single members adds their shards to a tree of its
-actor. A record with reset trees is paged, however small its collection is.
+A *counter shard* holds one actor's increments of a member, and an *observed reset* records how much of it a DEL or
+overwrite saw (`node.crdt.sums`). A *checkpoint* does that for a new TTL. Such a write has seen exactly the shards in
+the collection's tree, so it keeps that tree instead of one observed reset per shard. A write that removes single
+members adds their shards to a tree of its actor. A record with reset trees is paged, however small it is.
 
 Only merges read these trees. If one copy lacks a tree, its shards that the other copy has not seen get their resets
 from that tree (`node.crdt.shard_resets`). So in every record, all shards reflect all of its trees.
 
-A tree of checkpoints merges like any element, and the next one in its key epoch replaces it. A tree of resets must not
-be lost to a put that covers its dot without holding it, and no context can carry it. So it survives every merge, unless
-its actor has extended it, or it is older than the *floor*. A write that drops trees raises the floor, which is stored
-as an observed reset of no shard. Tombstone collection needs no floor, because it proves that the trees are unused.
+A tree of checkpoints merges like any element, and the next one replaces it unless the key has expired. A tree of resets
+must survive a put that covers its dot, because no context can carry it. So a merge drops it only if its actor has
+extended it, or it is older than the *floor*: the time of the newest tree that a write has dropped, stored as an
+observed reset of no shard. Tombstone collection needs no floor, because it proves that the trees are unused.
 
 Rejected: readers look up the resets (ranks and scores would need a pass over the collection); a merge adds them to the
 record (a partition can continue any number of shards); a reset in each member's row (DEL would rewrite every page).
@@ -46,14 +47,12 @@ MANY_TREES: Final = 64
 TREES_MAX: Final = 256
 """A write that would keep more trees than this is refused. Merges and removals of single members may exceed it."""
 LARGE_TREES_KEPT_MS: Final = 3_600_000
-"""The time within which all replicas have merged even very different copies."""
+"""How long large reset trees are kept. Within this time, replicas have merged even very different copies."""
 _CATCH_UP_MS: Final = 600_000
-"""The time that a returning replica gets to catch up, before a key with many trees drops those that it may have
-missed."""
+"""How long a returning replica gets to catch up, before a key with many reset trees drops those it may have missed."""
 
 _PREFIX: Final = OBSERVED_RESET + b"\xff" * 8
-"""The name of a reset tree is this prefix, the type, the purpose and a counter. It sorts after all other observed
-resets."""
+"""A reset tree's name is this prefix, the type, the purpose and a counter. It sorts after other observed resets."""
 _CHECKPOINTS: Final = b"c"
 _RESETS: Final = b"r"
 _REMOVALS: Final = b"m"
@@ -102,7 +101,7 @@ def require_room_for_trees(before: int, after: int) -> None:
 
 
 def as_reset_tree(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
-    """The reset tree by which the write `dot` resets (or checkpoints) the shards below `top` that `seen` covers."""
+    """Turn the tree `top` into a reset tree of the write `dot`, for the shards that the clock `seen` covers."""
     name = _name(top.name, _RESETS, dot[1]) if reset else _name(top.name, _CHECKPOINTS, 0)
     return Element(name, *dot, time, ResetTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
 
@@ -135,7 +134,7 @@ def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
 def with_removals(
     pages: PageSet, held: Elements, resets: list[ObservedReset], dot: Dot, time: int, fanout: int
 ) -> Elements:
-    """The reset trees `held`, with these observed resets added to a tree of the writing actor. All are of one type."""
+    """The reset trees `held`, with `resets`, all of one type, added to a tree of the actor in `dot`."""
     kind = resets[0].name[:1]
     own = [
         element for element in held if element.actor == dot[0] and element.name.startswith(_PREFIX + kind + _REMOVALS)
@@ -181,7 +180,7 @@ def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[E
         count, size_bytes, floor = count - 1, size_bytes - _tree_in(element).tree.size_bytes, element.time
     if not floor:
         return held, []
-    # The floor has the form of a checkpoint that never expires, so readers ignore it.
+    # Store the floor as a checkpoint that never expires, so that readers ignore it.
     return tuple([element for element in held if element.time > floor]), [
         ObservedReset(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)
     ]
@@ -223,8 +222,7 @@ def synced_trees(left: Record, right: Record, elements: Elements) -> Elements:
 
 
 def with_resets_applied(pages: PageSet, members: Named, trees: Elements, known: VersionVector) -> Named:
-    """The `members` to which the reset `trees` apply, with the resets applied. `known` is the clock of the trees'
-    record."""
+    """The `members` that the reset `trees` affect, with those resets applied. `known` is their record's clock."""
     result: Named = {}
     for element in trees:
         tree, kind = _tree_in(element), _kind(element)
@@ -240,8 +238,7 @@ def with_resets_applied(pages: PageSet, members: Named, trees: Elements, known: 
 
 
 def paired_roots(before: Elements, now: Elements) -> list[tuple[bytes, bytes, bytes]] | None:
-    """For each reset tree, its type and its roots `before` and `now`. None unless both are versions of the same
-    trees."""
+    """The type, old root and new root of each reset tree. None unless `before` and `now` list the same trees."""
     if [_series(element) for element in before] != [_series(element) for element in now]:
         return None
     return [

@@ -1,5 +1,5 @@
-"""A *selection* is a tree with some of another tree's elements: those that have not expired, that a put has not seen,
-or that need observed resets.
+"""A *selection* is a filtered copy of a collection's tree: the elements that have not expired, those that a put has not
+seen, or the counter shards (one actor's increments of a member, `node.crdt.sums`) that a write resets.
 
 Finding them can take a pass over the whole collection. So a node does that in steps (`node.pages.replica.selections`),
 while the request waits. Later requests reuse the result, and look only at the members that have changed.
@@ -36,13 +36,11 @@ class Selection(NamedTuple):
     since: int = 0
     before: int = _NEVER
     sums_beside: Actor = 0
-    """If set, select the members that have a counter shard of any other actor instead. The result has no tree by
-    score."""
+    """If set, select the members with a counter shard of any actor but this one. No tree by score is built."""
     seen: tuple[Dot, ...] | None = None
-    """If set, select the elements that this clock does not cover instead. With `sums_beside`: the shards that it does
-    cover."""
+    """If set, select the elements that this clock does not cover; with `sums_beside`, the shards that it covers."""
     grown: bool = False
-    """With `seen`: select only the shards that may have begun within that clock. The result has no tree by score."""
+    """With `seen`: select only shards that may have begun within that clock and grown since. No tree by score."""
     gap: tuple[int, int] = (0, 0)
     """Leave out the elements in this range of HLC times."""
     unread_before: int = 0
@@ -106,8 +104,8 @@ def selected(pages: PageSet, top: Element, selection: Selection) -> Element | No
 
 
 def of_foreign_sums(top: Element, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
-    """Selects the counter shards of all actors but `actor`. All actors without shards share one selection, because each
-    attempt at a write may have a new actor."""
+    """Select the counter shards of all actors but `actor`. Actors without shards share one filter, so that a retry
+    under a new actor can reuse the cached result."""
     has_sums = any(sums and other == actor for other, _, sums in paged_in(top).writers)
     return Selection(sums_beside=actor if has_sums else ACTOR_MAX, seen=seen)
 
@@ -126,14 +124,13 @@ def _is_short(pages: PageSet, top: Element, selection: Selection, earlier: Selec
         pairs = tree.differences(pages, paged_in(earlier[0]).root, paged.root)
         return next(islice(pairs, scattered_per_step(paged.fanout), None), None) is None
     except PagesMissing:
-        return False  # The earlier tree has been collected.
+        return False  # Garbage collection has removed the earlier tree.
 
 
 def selecting(
     pages: PageSet, top: Element, selection: Selection, source: Element | None, edit: LongEdit
 ) -> Generator[PagesMissing | None, None, None]:
-    """The steps that turn `edit`, the selection from the older tree `source` (None: empty), into the selection from
-    `top`.
+    """Update `edit`, the selection from the older tree `source` (None: empty), in steps, to match the tree `top`.
 
     A step that lacks pages yields the error, and is then repeated.
     """

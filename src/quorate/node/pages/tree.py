@@ -23,7 +23,7 @@ EMPTY: Final = b""
 _LEAF_BYTES: Final = 8_192
 """Large rows end a leaf sooner, so that it rarely exceeds this size. It is part of the stored format."""
 _FEW_EDITS: Final = 2
-"""Up to this many edits try the fast path. A new score makes two in the tree by score."""
+"""Up to this many edits try the fast path. Changing a score takes two edits in a sorted set's tree by score."""
 _oldest: Final = itemgetter(3)
 _newest: Final = itemgetter(4)
 
@@ -39,8 +39,7 @@ def ends_page(level: int, row: Row, fanout: int) -> bool:
 
 
 def summary(pages: PageSet, root: bytes) -> Row:
-    """The row that a parent of the root would have: the tree's last key, its number of rows and their range of
-    times."""
+    """The row that would refer to `root` in a parent: the tree's last key, row count and range of times."""
     return row_of(root, pages.get(root))
 
 
@@ -229,8 +228,7 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
 
 
 def _edited_in_leaf(pages: PageSet, root: bytes, key: bytes, row: Row | None, fanout: int) -> bytes | None:
-    """The fast path for one edit that neither splits nor joins pages. Returns the new root, or None for any other
-    edit."""
+    """The fast path for one edit. Returns the new root, or None if the edit would split or join pages."""
     path: list[tuple[bytes, Rows, int]] = []
     page, wanted, is_last = root, (key,), True
     while True:
@@ -245,7 +243,7 @@ def _edited_in_leaf(pages: PageSet, root: bytes, key: bytes, row: Row | None, fa
     old = near if near[0] == key else None
     if old == row:
         return root
-    # The last row of a tree ends its pages, whatever its hash.
+    # The tree's last row always ends a page, whatever its hash.
     new: Rows = []
     if row is None:
         fits = at < len(rows) - 1 or (is_last and at > 0)
@@ -268,8 +266,7 @@ def _edited_in_leaf(pages: PageSet, root: bytes, key: bytes, row: Row | None, fa
 
 
 def _row_after(before: Row, page: bytes, rows: Rows, old: Row | None, new: Row | None) -> Row:
-    """The parent's row for a page in which `new` has replaced `old`. Unlike `row_of`, it rarely reads the other
-    rows."""
+    """The parent's row after `new` has replaced `old` in `page`. Unlike `row_of`, it rarely scans all rows."""
     _, _, count, oldest, newest = before
     if old is not None:
         count -= old[2]

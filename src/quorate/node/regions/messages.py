@@ -28,7 +28,7 @@ class FarWrite(PeerRequest, frozen=True, tag=61):
 
 
 class BacklogAsk(PeerMessage, frozen=True, tag=235):
-    """Asks whether a member may still be holding back an old attempt of a write. If so, it replies `NOT_READY`."""
+    """Asks whether a member may yet deliver an old attempt of a write, as from a hint. If so: `NOT_READY`."""
 
     id: Count
 

@@ -1,4 +1,4 @@
-"""Stores the target of a move (`data.moves`) in the other regions, before the move removes its source.
+"""Stores the target of a move such as RENAME (`data.moves`) in the other regions, before the source is removed.
 
 Other regions can receive two writes in either order. If the removal arrived alone and this region were then lost, the
 value would be gone. So every region of the source's bucket must have the copy first. If one of them does not store the
@@ -51,7 +51,7 @@ def _stored(node: NodeContext, name: _Name) -> bytes:
 
 
 class MovedCopy:
-    """The target of one move. Its keys are storage keys."""
+    """Copies the target of one move to the other regions. `source` and `target` are storage keys."""
 
     def __init__(self, node: NodeContext, source: bytes, target: bytes) -> None:
         self._node = node
@@ -106,8 +106,7 @@ class MovedCopy:
                 return Failure("unavailable", f"the new key is not yet stored in {regions}")
 
     async def _read(self) -> list[bytes]:
-        """Read the distinct records of a majority of the replicas, one of which includes the copy. Empty if that
-        fails."""
+        """Read the target's distinct records from a majority, so that one includes the copy. Empty on failure."""
         node, placement = self._node, self._placement()
         view, own, left_ms = node.view, node.ports.number, self._left_ms()
         if not are_majorities([self._written_to], [one for one in view.names if one not in self._stopped()]):

@@ -98,7 +98,7 @@ class _Copy:
 
 
 class CrossRegionReplication:
-    """The sending and the receiving side, on one node."""
+    """Sends this node's writes to other regions, and stores and distributes the writes that they send."""
 
     def __init__(
         self,
@@ -130,8 +130,7 @@ class CrossRegionReplication:
         done: Done | None = None,
         push: PagesPush | None = None,
     ) -> None:
-        """Send a locally stored record, and its new pages in `push`, to each other region. `done` is called once for
-        each."""
+        """Send a stored record, and its new pages in `push`, to each other region. `done` is called once per region."""
         for write_replicas in placement.far:
             target = self.peers.first_usable(write_replicas)
             if not target or self.in_flight_bytes + len(body) > CROSS_REGION_BYTES_MAX:
@@ -147,9 +146,9 @@ class CrossRegionReplication:
                 self.ask_next(copy)
 
     async def store_on_majority(self, key: bytes, body: bytes, write_replicas: Sequence[int], timeout_ms: int) -> bool:
-        """True when a majority of one region's `write_replicas` has the record. No hint is kept here.
+        """Send the record to one region, and return True once a majority there has it. No hint is kept here.
 
-        The first usable replica is asked first: it gets all writes from here, so their pages have gone there.
+        The first usable replica is asked first: it gets all writes from here, so it probably has the record's pages.
         """
         view, peers = self._view, self.peers
         write = partial(
@@ -282,7 +281,7 @@ class _PassedOn:
         if message.flags & FLAG_MAJORITY:
             needed = tuple([majority(len(side)) for side in sides])
         self._needed = [(side, min(w, len(side))) for side, w in zip(sides, needed, strict=True)]
-        """While the partition moves, both its old and its new replicas need a quorum."""
+        """Each set of replicas, and the acknowledgements it must give. A moving partition has an old and a new set."""
         self._committed: bool | None = None
         self.id = far.peers.requests.open(self, NEAR_TIMEOUT_MS)
 
@@ -334,8 +333,7 @@ class _PassedOn:
         return all(sum([number in side for number in self._holders]) >= needed for side, needed in self._needed)
 
     def _look(self) -> None:
-        """Acknowledge when enough replicas have the record, or refuse when none is left to wait for. Hints do not
-        count."""
+        """Acknowledge once enough replicas have the record (hints do not count), or refuse if that cannot happen."""
         if self._committed is None:
             return
         enough = self._committed and not self._far.is_read_only() and self._is_on_enough()

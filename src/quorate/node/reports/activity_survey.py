@@ -45,7 +45,7 @@ class ActivityReports:
         self._peers.dispatch.register({ActivityAsk: self._on_ask, ActivityReply: self._peers.dispatch.on_reply})
 
     def end_period(self) -> None:
-        """End a period of sampling. Call this every `STEP_MS`."""
+        """End the current sampling period for hot and large keys. Call this every `STEP_MS`."""
         self._traffic.end_period(self._ports.clock.monotonic_ms())
         run(self._large_keys.check_grown(), lambda _: None)
 

@@ -45,7 +45,7 @@ COUNTED_BYTES_MAX: Final = 64 * MIB
 CHUNK_RECORDS: Final = 256
 """The number of records that are read in one iteration of the event loop."""
 SEEK_RECORDS: Final = 32
-"""The cost of a seek in records, including the tally of the small bucket that it may find."""
+"""A seek counts as this many records of work, which includes counting the small bucket that it may find."""
 PAGE_MS: Final = 500
 TIMEOUT_MS: Final = 4_000
 RUNNING_MAX: Final = 16
@@ -93,7 +93,7 @@ class _Tally:
 
 
 def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
-    """The key's expiry (None if a read would find nothing), and the bytes that it has in pages."""
+    """The key's expiry (0: never; None: a read would find nothing), and the size of its paged collection, if any."""
     try:
         record = decode_record(unpack(key, stored)[2])
     except (DamagedRecord, msgspec.DecodeError):
@@ -114,7 +114,7 @@ def _added(one: BucketSize, other: BucketSize | None) -> BucketSize:
 
 
 def _position(stored: bytes) -> bytes:
-    """The bytes that follow the partition number in all storage keys of a stored bucket."""
+    """The bytes that follow the partition number in all storage keys of the bucket with this stored name."""
     return bytes([len(stored)]) + stored
 
 
@@ -222,7 +222,7 @@ class BucketCensus:
             if tally.live:
                 sizes.append((stored, *tally.estimate()))
                 ttls.append(tally.ttls())
-                # For each tiny bucket here, the other members probably find as many. The page must hold them all.
+                # For each tiny bucket here, the other members probably find others. Leave room for those in the page.
                 listed += max(1, len(ask.members) // tally.partitions)
             if heads and (listed >= ask.limit or clock.monotonic_ms() >= ends_ms):
                 return CensusReply(ask.id, Status.OK, sizes, stored, ttls)
@@ -232,7 +232,7 @@ class BucketCensus:
         return next((member for member in placement.all_replicas if member in ask.members), 0) == self._ports.number
 
     async def _seek(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
-        """Add the partition's next bucket to `heads`."""
+        """Push the partition's next bucket from `start` on to the heap `heads`."""
         begin = partition.to_bytes(2, "big")
         if start < end and (prefix := first_bucket(self._ports.engine, begin + start, begin + end)):
             heapq.heappush(heads, (prefix[2:], partition))
@@ -247,7 +247,7 @@ class BucketCensus:
     async def _count_range(
         self, heads: list[tuple[bytes, int]], partition: int, position: bytes, end: bytes, tally: _Tally
     ) -> None:
-        """Count one bucket of a partition. The same scan finds the next one for `heads`."""
+        """Count one bucket of a partition. The same scan finds the partition's next bucket, for the heap `heads`."""
         tally.partitions += 1
         begin = partition.to_bytes(2, "big")
         start = prefix = begin + position

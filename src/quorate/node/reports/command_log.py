@@ -14,7 +14,7 @@ ENTRIES_MAX: Final = 1_024
 ARGUMENTS_MAX: Final = 32
 ARGUMENT_BYTES_MAX: Final = 128
 DIRECT_INTERVAL_MS: Final = 250
-"""At most one slow get or put is logged in this time, unless the threshold is 0. Under overload all are slow."""
+"""At most one slow get or put is logged in this time, unless the threshold is 0. Overload would flood the log."""
 SLOWEST_KEPT_MS: Final = 3_600_000
 DIRECT: Final = ("get", "set", "kv.get", "kv.put", "kv.del")
 SECRET: Final = ("auth", "hello", "acl", "config", "kv.user", "kv.secret", "kv.restore")
@@ -22,12 +22,12 @@ SECRET: Final = ("auth", "hello", "acl", "config", "kv.user", "kv.secret", "kv.r
 
 
 class Usage:
-    """The figures of one command."""
+    """The call counts and total duration of one command."""
 
     def __init__(self, name: str, waits: bool, operates: bool) -> None:
         self.name = name
         self.direct = name in DIRECT
-        """True if the command is too cheap to read the clock itself, and shares the readings of its pipeline."""
+        """True if the command is so cheap that it is timed with its whole pipeline, to save clock reads."""
         self.waits = waits
         """True if the command may block on purpose, so that its duration means nothing."""
         self.operates = operates

@@ -3,9 +3,9 @@
 The engine merges files by their sizes as they are written. A removal is small whatever it removes, and an idle node
 writes nothing, so the engine alone would keep garbage for ever. Either of two signs starts a compaction:
 
-- Removals are a large share of the engine's entries. This finds collected tombstones, dropped buckets, delivered hints
-  and partitions that have moved away, within seconds.
-- The files are much larger than the records that a sweep has just counted. This finds large values that were replaced.
+- Removals are a large share of the engine's entries. This finds purged tombstones, dropped buckets, delivered hints and
+  partitions that have moved away, within seconds.
+- The files are much larger than the records, as counted by the periodic *sweep*. This finds replaced large values.
 
 Both mean that a fixed share of the files is garbage, so the work is proportional to what was removed. If a compaction
 frees little, the next one needs a stronger sign.
@@ -62,7 +62,7 @@ class CompactionPolicy:
         self._freed_little = False
 
     def on_sweep(self, record_bytes: int, usage: Usage) -> None:
-        """Compare the size of the files with `record_bytes`, the size of all records that a sweep has just read."""
+        """Compare the size of the files with `record_bytes`, the size of all records in the latest full scan."""
         self._record_bytes = record_bytes
         self._overhead_bytes = min(self._overhead_bytes, max(0, usage.table_bytes - record_bytes))
         allowed_bytes = FILES_TO_RECORDS_MAX * (record_bytes + self._overhead_bytes) + COMPACTION_GARBAGE_BYTES_MIN
@@ -86,7 +86,7 @@ class CompactionPolicy:
 
 
 class Compactions(Protocol):
-    """One node's side of `quorate compact`."""
+    """The interface through which `quorate compact` controls one node."""
 
     def request(self) -> None:
         """Begin to compact everything that is stored now, in the background."""

@@ -223,8 +223,7 @@ class Inspection:
         return msgspec.to_builtins([*self._risks, Risk(None, text, remedy)])  # type: ignore[no-any-return]
 
     def _awaited(self, members: list[dict[str, Any]]) -> dict[str, Any] | None:
-        """The members that are away for long or that repair waits for, and the command to run if they will not come
-        back."""
+        """The members that have long been unreachable or that repair waits for, and the command to remove them."""
         reports = [member["report"] for member in members]
         reached = {name: True for report in reports for name in report.get("connected_to", [])}
         away_since_ms = self._ports.clock.monotonic_ms() - AWAY_MS
@@ -236,11 +235,11 @@ class Inspection:
         }
         names |= {name: True for name in self._peers.names(away) if name not in reached}
         lost = [member["number"] for member in members if member["name"] in names]
-        # A bootstrapping member may have lost its votes on the ring.
+        # A bootstrapping member may have lost its disk, so do not count on its vote for a ring change.
         voting = [report for report in reports if report["state"] == "up" and not report.get("partitions_being_filled")]
         majority = 2 * len(voting) > len(members)
         if not lost or (majority and self._view.ring.transition is not None):
-            return None  # `quorate transfers` says what a plan waits for.
+            return None  # `quorate transfers` already shows what a running membership change waits for.
         return {
             "members": [member["name"] for member in members if member["name"] in names],
             "remedy": f"run {removal_of(self._view, lost, may_plan=majority)}",

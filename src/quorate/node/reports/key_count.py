@@ -80,7 +80,7 @@ class KeyCount:
         return first[0]
 
     async def _of_all(self, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
-        """The sums of all members' counts and fingerprints, or None if any member cannot count."""
+        """Add up all members' counts, and their sums of key hashes. None if any member cannot count."""
         found = await together(Wait(partial(run, self._of_member(member, ask, request))) for member in ask.members)
         sums = [one for one in found if one is not None]
         return None if None in found else (sum(one[0] for one in sums), sum(one[1] for one in sums))
@@ -111,7 +111,7 @@ class KeyCount:
         run(self._page(message), send)
 
     def _counter(self, bucket: BucketView, placement: Placement, ask: CountAsk) -> int:
-        """The replica that counts a partition; 0 if too few are in reach."""
+        """The replica that counts a partition; 0 if too few are reachable."""
         region_of = self._view.region_of
         asked = [member for member in placement.all_replicas if member in ask.members]
         if bucket.serialised:

@@ -1,8 +1,8 @@
 """Finds the largest keys of one node.
 
-Two sources feed one short list. Writes name the keys that may have grown (`base.traffic`), so a new large key appears
+Two sources feed one short list. Writes report the keys that may have grown (`base.traffic`), so a new large key appears
 within seconds in a store of any size. A search of the disk finds the others. It runs only after an operator has asked,
-as background work, over the partitions of which this node is the first replica in reach.
+as background work, over the partitions of which this node is the first reachable replica.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ SEARCH_REST: Final = 20
 """The next search may begin after this multiple of the duration of the last one."""
 CHECK_VALID_MS: Final = 2_000
 GROWN_BYTES_MAX: Final = 2 * MIB
-"""The most bytes that are read in one period of sampling to measure keys that have grown."""
+"""Maximum bytes read in one call of `check_grown`."""
 
 
 class LargeKeys:
@@ -77,7 +77,7 @@ class LargeKeys:
         return found
 
     async def check_grown(self) -> None:
-        """Measure the keys that writes have named, the largest writes first."""
+        """Measure the keys that recent writes may have enlarged, the largest writes first."""
         grown, self._load.traffic.grown = self._load.traffic.grown, {}
         size_bytes = 0
         for place, name in enumerate(sorted(grown, key=lambda one: -grown[one])):
@@ -104,7 +104,7 @@ class LargeKeys:
         try:
             record = decode_record(body)
         except msgspec.DecodeError:
-            return  # The sweep reports it.
+            return  # The periodic scan of all records reports undecodable ones.
         if not record.elements and len(key) + sum([len(one.value) for one in record.siblings]) <= self._floor_bytes:
             return
         _, bucket, name = split_storage_key(key)
@@ -123,7 +123,7 @@ class LargeKeys:
         self._search_due_ms = now_ms + max(SEARCH_VALID_MS, SEARCH_REST * (now_ms - begun_ms))
 
     async def _search_partitions(self) -> None:
-        """If the disk fails, `searched` stays below 1. The sweep reports the failure."""
+        """Scan this node's share. If the disk fails, `searched` stays below 1, and the periodic scan reports it."""
         partitions = self._view.ring.partitions
         with suppress(StorageError):
             for partition in range(partitions):

@@ -40,21 +40,21 @@ class StatusRequest(PeerMessage, frozen=True, tag=12):
 
 class CensusReply(PeerReply, frozen=True, tag=113):
     sizes: Annotated[list[tuple[Bucket, Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
-    """The figures of each bucket, as (stored bucket, keys, bytes)."""
+    """The figures of each bucket, as (stored name, keys, bytes). See `base.keyspace.stored_bucket`."""
     upto: BucketOrAll
-    """The last stored bucket that this reply covers; empty if it covers all."""
+    """The stored name of the last bucket that this reply covers; empty if it covers all."""
     ttls: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
     """For each entry of `sizes`, the number of keys with a TTL, and their mean remaining milliseconds."""
 
 
 class CensusAsk(PeerMessage, frozen=True, tag=112):
-    """Asks a member to estimate the sizes of buckets, in the partitions whose first replica among `members` it is."""
+    """Asks a member to estimate bucket sizes, in the partitions where it is the first replica among `members`."""
 
     id: Count
     members: Numbers
     bucket: BucketOrAll
     after: BucketOrAll
-    """The stored bucket after which to begin, in the order of storage keys; empty: from the first."""
+    """The stored name of the bucket after which to begin, in the order of storage keys; empty for the first page."""
     limit: Annotated[int, Meta(ge=1, le=BUCKETS_PER_PAGE_MAX)]
 
     replies = (CensusReply,)
@@ -77,7 +77,7 @@ class ActivityAsk(PeerMessage, frozen=True, tag=140):
 
 class CountReply(PeerReply, frozen=True, tag=115):
     counts: Annotated[list[tuple[Bucket, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
-    """The number of live keys in each stored bucket."""
+    """The number of live keys in each bucket, by its stored name (`base.keyspace.stored_bucket`)."""
     next_key: KeyBegin
     """The storage key at which the next request continues; empty at the end."""
     fingerprint: Count
@@ -85,7 +85,7 @@ class CountReply(PeerReply, frozen=True, tag=115):
 
 
 class CountAsk(PeerMessage, frozen=True, tag=114):
-    """Asks a member to count live keys exactly, in the partitions whose nearest replica among `members` it is."""
+    """Asks a member to count live keys exactly, in the partitions where it is the nearest replica among `members`."""
 
     id: Count
     ring_version: Count
@@ -95,6 +95,6 @@ class CountAsk(PeerMessage, frozen=True, tag=114):
     start: KeyBegin
     """The storage key at which to begin; empty for the first page."""
     rank: Count
-    """If above 0, count only `conflicts=none` keys, in the partitions in which this many replicas are nearer."""
+    """0 asks the nearest replica. With k > 0, the k-th next one recounts the `conflicts=none` keys as a check."""
 
     replies = (CountReply,)

@@ -1,8 +1,8 @@
 """Decides whether clients should use this node. Load balancers and rolling restarts wait for it to be *ready*.
 
-A node is not ready if it cannot serve, or if it lacks writes. But if all nodes lack some, as after a power failure,
-none is better than another, and a cluster without a ready node serves nobody. So a node that lacks writes steps aside
-only while at least half of the others lack none.
+A node is not ready if it cannot serve, or if it lacks writes. But after a power failure all nodes may lack some, and a
+cluster without a ready node serves no clients. So missing writes count only while at least half of the other nodes lack
+none.
 
 A full disk does not count: such a node serves reads and forwards writes, and a cluster's disks fill up together.
 Suspicions of the failure detector do not count either, because under overload they come and go everywhere.

@@ -26,8 +26,7 @@ class RegionLag:
         self._hints = node.storage.hints
 
     def report(self) -> dict[str, Document]:
-        """For each other region: the `delay_ms` of a write (null if unknown), the `hints` for it, and their age
-        (`hints_s`)."""
+        """For each other region: a write's `delay_ms` (null if unknown), its `hints`, and their age `hints_s`."""
         own = self._view.region
         return {region: self._about(region) for region in self._view.regions if region != own}
 
@@ -43,8 +42,7 @@ class RegionLag:
         }
 
     def _delay_ms(self, member: int) -> float | None:
-        """How long a write sent to `member` takes to be stored in its region. None if it is unreachable or was sent
-        none."""
+        """How long a write sent to `member` takes to be stored in its region. None if unmeasured or unreachable."""
         delay_ms = self._cross_region.delays_ms.get(member)
         if delay_ms is None or not self._peers.usable(member):
             return None

@@ -56,8 +56,7 @@ class Repair:
         run(self._pass(), lambda result: None)
 
     def status(self, reply: Callable[[dict[str, Any]], None]) -> None:
-        """Reply with `document`. While a repair runs the reply is delayed a little, so a client can poll without a
-        timer."""
+        """Reply with `document`. During a repair the reply is delayed briefly, so a client can poll in a loop."""
         if self._state in RUNNING:
             self._ports.scheduler.call_later(PROGRESS_MS, lambda: reply(self.document()))
         else:

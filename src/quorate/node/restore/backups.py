@@ -12,12 +12,11 @@ ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 """The format of a backup's id, which is the time when it began, in UTC."""
 KEEP_MAX: Final = 10_000
 PAUSE_STAGES: Final = ("DRAIN", "FREEZE", "RENEW", "END")
-"""The stages of the pause that multi-key transactions make while the stores are copied."""
+"""The stages in which multi-key transactions pause while the stores are copied (`node.transactions.backup_pause`)."""
 
 
 class Backups(Protocol):
-    """Writes and prunes one node's parts of backups. `folder` is a path on that node, with a subfolder for each
-    backup."""
+    """Writes and prunes one node's parts of backups. `folder` is a path on that node, with a subfolder per backup."""
 
     def start(
         self, folder: str, backup_id: str, full: bool, regional: bool, reply: Callable[[Admin | Failure], None]

@@ -1,8 +1,8 @@
-"""Writes many records to their replicas with one message for each member.
+"""Writes many records to their replicas, with one message, a *block*, for each member.
 
 A replica treats a block as it would treat a `Write` of each record: only before the deadline, under the same ring, and
-while it accepts writes. It checks this before every step, because the steps wait for admission. A block that is given
-up halfway does no harm, as the sender repeats it.
+while it accepts writes. It stores a block in rate-limited steps, and checks this before each. A block that is abandoned
+halfway does no harm, as the sender repeats it.
 """
 
 from __future__ import annotations
@@ -51,8 +51,7 @@ class BlockWrites:
         node.peers.dispatch.register({WriteBlock: self._on_block, BlockReply: node.peers.dispatch.on_reply})
 
     async def write(self, blocks: Mapping[int, Block], timeout_ms: int) -> dict[int, list[bytes]]:
-        """Store each block on its member. Returns the members that have stored all of theirs, each with the keys that
-        were not new to it."""
+        """Send each member its block. For each that stored it all, returns the keys that it already had."""
         members = [member for member in blocks if self._peers.usable(member)]
         replies = await together(self._written(member, blocks[member], timeout_ms) for member in members)
         stored: dict[int, list[bytes]] = {}

@@ -78,7 +78,7 @@ def _copies_that_stay(quorum: Quorum) -> int:
 def straddles_conversion(parts: Collection[ClusterMetadata]) -> bool:
     """True if a bucket left `conflicts=none` between the copies that were made under these rings.
 
-    An undecided proposal in an earlier copy would then be merged with later writes, and could win.
+    An undecided Paxos proposal in an earlier copy would then be merged with later writes, and could win.
     """
     newest = max(parts, key=lambda part: part.ring.version)
     after = newest.read_table()

@@ -39,8 +39,7 @@ class Source(Enum):
 
 
 def may_merge(record: Record, source: Source, copies: Sequence[Record], serialised: bool) -> bool:
-    """True if `record` may be sent to replicas that hold `copies`. `serialised` means that they use
-    `conflicts=none`."""
+    """True if `record` may be merged into replicas that hold `copies`. `serialised` means `conflicts=none`."""
     if not copies:
         return True
     held = latest(copies, _strings_synced) if serialised else reduce(_strings_synced, copies)
@@ -49,14 +48,14 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
     if record.clock == held.clock:
         return True  # An earlier attempt may have reached too few replicas.
     if source is Source.OWN_REGISTERS and (not serialised or _has_changed_ttl(held)):
-        return False  # The conversion has brought every decided write to all replicas.
+        return False  # Leaving `conflicts=none` copied every decided write to all replicas, so nothing is missing.
     if serialised or source is not Source.WRITABLE:
         return descends(record.clock, held.clock)
     return not (_may_have_forgotten(held.clock, record.clock) or _may_have_forgotten(record.clock, held.clock))
 
 
 def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
-    """True if `copies` hold elements from a period that has expired in `record`, by actors that `record` knows.
+    """True if `copies` hold elements that have expired according to `record`, and share an actor with it.
 
     Restoring the record without its expired elements would delete them there, so the caller first checks `outlives`.
     """
@@ -69,7 +68,7 @@ def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> b
 
 
 def outlives(copy: Record, record: Record, now_ms: int) -> bool:
-    """True if `copy` knows a longer TTL: its live value began in a period that has expired in `record`."""
+    """True if `copy` has a longer TTL: its value is live, although it has expired according to `record`."""
     found = key_epoch_of(copy, now_ms)
     if not found.lives:
         return False
@@ -85,7 +84,7 @@ def _strings_synced(left: Record, right: Record) -> Record:
 def _have_dropped_each_other(record: Record, held: Record) -> bool:
     """True if each record has overwritten the other's siblings, so that a merge would leave none.
 
-    That happens if a TTL changed after the backup, and a conversion kept another sibling than the restore would.
+    That happens if a TTL changed after the backup, and a change of `conflicts` then kept a different sibling.
     """
     left, right = [Record(one.clock, without_losers(one.siblings)) for one in (record, held)]
     return bool(left.siblings and right.siblings) and not sync(left, right).siblings

@@ -66,7 +66,7 @@ def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[by
 
 
 def _synced(bodies: Sequence[bytes], merge: Merge) -> bytes:
-    """Merge all copies of an always-writable key. Among those that still have a ballot, only the highest counts."""
+    """Merge all copies of an always-writable key. Of any left from `conflicts=none`, only the highest ballot counts."""
     copies = [decode_register(body) for body in bodies]
     highest = max(copy.ballot for copy in copies)
     counting = [body for body, copy in zip(bodies, copies, strict=True) if copy.ballot in (NO_BALLOT, highest)]

@@ -59,9 +59,9 @@ WRITE_TIMEOUT_MS: Final = 5_000
 READS_AT_ONCE: Final = 32
 READ_ATTEMPTS_MAX: Final = 4
 EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
-"""How far a backup's actor epochs may be ahead of this node's clock: one year."""
+"""How far the actors in a backup, whose epochs derive from the time, may be ahead of this node's clock: one year."""
 _PLAIN_RECORD: Final = 0x93
-"""The first byte of an encoded record that has no field for a ballot."""
+"""The first byte of an encoded record that lacks the extra fields of a `conflicts=none` key."""
 _ANSWERS: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
 """The statuses that count as a replica's answer. One that has lost records counts too: the restore may refill it."""
 _BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
@@ -185,7 +185,7 @@ class Restoring:
         return await self._send(writes, sent)
 
     async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
-        """Remove the expired elements that would return in their new bucket. False if that fails."""
+        """Remove the expired elements that dropping siblings would make visible again. False if that fails."""
         for write in writes:
             if write.reviving is not None:
                 record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)
@@ -203,7 +203,7 @@ class Restoring:
             stored = await together(Wait(partial(run, self._stored(write))) for write in sent)
         if all(stored):
             counted = await self._counted(writes)
-            # Only a load needs this.
+            # Only `bucket load` needs to know how many records have missed a replica.
             missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])
             return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
@@ -243,8 +243,7 @@ class Restoring:
         return all(member in replies and replies[member].status in _ANSWERS for member in others)
 
     def _asked_for_copies(self, write: _Restored, version: int, members: Sequence[int]) -> Wait[Any]:
-        """Read the replicas' copies directly. A get could decide that a key has expired, although the backup extends
-        it."""
+        """Read the replicas' copies directly. A get could delete a key as expired, although the backup extends it."""
         others = [member for member in members if self._peers.usable(member)]
         return self._streamer.fetch(others, write.key, version, _timeout_ms(len(write.body)))
 
@@ -374,8 +373,7 @@ class _Restored:
             body = encode_record(record)  # Ballots mean nothing outside the cluster that issued them.
         self.bucket: BucketView = view.bucket(name)
         self.reviving: Record | None = None
-        """The record with all its siblings, if dropping the losers would bring expired elements back. Otherwise
-        None."""
+        """The record with all its siblings, if keeping only the winner would revive expired elements; else None."""
         bucket = self.bucket
         if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
             kept = settled(record, "siblings", now_ms)
@@ -391,7 +389,7 @@ class _Restored:
         self.record = record if body is restored[2] else decode_record(body)
         self.is_paged = is_paged(record)
         self.is_missed = False
-        """True if some replica has not stored the record's block."""
+        """True if some replica has not confirmed the batch that held this record."""
         self.is_new = False
         """True if no replica held the key before, so that nothing can hide the record."""
 

@@ -1,7 +1,7 @@
-"""Holds back clients' writes during a restore, and while the disk is behind.
+"""Refuses clients' writes during a restore, and delays them while the disk is behind. Either state is a *hold*.
 
-During a restore, writes are refused, because one to a key that is not restored yet would build on nothing. That hold is
-a lease which `quorate restore` renews on every member, so it ends if the command dies.
+During a restore, a write to a key that is not restored yet would build on a missing value. That hold is a lease which
+`quorate restore` renews on every member, so it ends if the command dies.
 
 While the disk is behind (`server.runtime.write_backlog`), writes without a deadline of their own wait instead. That
 slows a fast client down, whereas most clients would not repeat a refused write.
@@ -33,13 +33,12 @@ Put = Callable[[PutRequest, Reply], None]
 
 
 class WriteHolds:
-    """The buckets in which this node starts no writes."""
+    """Tracks the buckets in which this node starts no writes, and queues the writes that wait for the disk."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.until_ms: dict[bytes, float] = {}
-        """Bucket → when its hold ends. The empty name stands for all buckets. Usually empty, which is all a write
-        checks."""
+        """Bucket (empty: all) → when its hold ends. The dict is usually empty, so most writes check nothing else."""
         self._waiting: deque[tuple[float, Put, PutRequest, Reply]] = deque()
         self._waiting_bytes = 0
 
@@ -54,8 +53,7 @@ class WriteHolds:
         return True
 
     def slow_down(self, behind: bool) -> None:
-        """Set whether the disk is behind. Call this regularly: it also starts waiting writes, or refuses overdue
-        ones."""
+        """Set whether the disk is behind. Call it regularly: it also starts waiting writes, or refuses late ones."""
         if behind:
             self.until_ms[_DISK] = float("inf")
         else:

@@ -26,7 +26,7 @@ _POLL_MS: Final = 5
 
 
 class BackupPause:
-    """Holds back this node's transactions while any backup or snapshot needs them paused."""
+    """Pauses this node's transactions for as long as any backup or snapshot needs that."""
 
     def __init__(self, ports: Ports, registers: RegisterStore) -> None:
         self._ports = ports
@@ -36,7 +36,7 @@ class BackupPause:
         self._backups = 0
         self._backup_freezes = False
         self._snapshots: dict[int, bool] = {}
-        """Id of a snapshot that pauses transactions → whether it also freezes them."""
+        """Id of a snapshot that pauses transactions → whether it has reached the `freeze` stage."""
         self.lapsed = False
         """True if the latest backup's pause expired before the backup ended it."""
 
@@ -53,7 +53,7 @@ class BackupPause:
         return not self._running
 
     async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Wait until no pause is in force, and then run work that changes intents or commit records."""
+        """Wait until no pause is in force, and then run `work`, which performs steps of transactions (`protocol`)."""
         while self.holds:
             await pause(self._ports, _POLL_MS)
         self._running += 1

@@ -1,12 +1,11 @@
 """Removes the commit records of this node's transactions, with as few writes and syncs as possible.
 
-A commit record may go once its intents are applied and synced. The next commit at the same primary removes it for free.
-If none comes, it is removed together with others, which share messages and engine batches.
+A *commit record* in a transaction's *primary* key shows that its *intents*, the pending writes in its other keys, must
+be applied (`protocol`). It may go once they are applied and synced. The next commit at the same primary removes it for
+free. If none comes, it is removed in a batch with others.
 
 Transactions that repeat on the same keys apply their intents without a sync, because the next one's synced intents
-replace them. Only the last of such a series needs its own sync.
-
-This state is only in memory. `recovery` removes the commit records that a node has forgotten.
+replace them. All this state is only in memory: `recovery` removes the commit records that a node has forgotten.
 """
 
 from __future__ import annotations
@@ -38,8 +37,7 @@ class _Primary:
         self.finished: list[int] = []
         """The transactions whose commit records are no longer needed."""
         self.unsynced: CommitRecord | None = None
-        """The commit record whose intents were applied without a sync, so that a power failure could bring them
-        back."""
+        """The commit record whose intents were applied without a sync. It must stay until they are synced."""
 
 
 class OwnCommitRecords:
@@ -58,7 +56,7 @@ class OwnCommitRecords:
         return None if known is None else known.unsynced
 
     def removable(self, primary: KeyName, unsynced: CommitRecord | None, prepared: Collection[KeyName]) -> list[int]:
-        """Return the transactions whose commit records a commit may remove, having synced its intents in `prepared`."""
+        """Return the transactions whose commit records may go, now that the keys `prepared` have synced new intents."""
         known = self._primaries.get(primary)
         finished = [] if known is None else known.finished[: limits.COMMIT_RECORDS_MAX - 1]
         if unsynced is not None and all(key in prepared for key in unsynced.keys):

@@ -1,6 +1,6 @@
-"""The coordinator of a transaction: it stores the intents, commits at the primary, and cleans up.
+"""Coordinates a transaction (`protocol`): stores *intents* (pending writes), commits at the *primary* key, cleans up.
 
-It never waits for another transaction. If a key is taken, it discards its own intents, and the data layer tries again.
+It never waits for another transaction. If one holds a key, it discards its own intents, and the data layer retries.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from quorate.node.transactions.steps import Answer, ask_primary, send, send_some
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
 _ATTEMPTS_PER_PUT: Final = 1 << 10
-"""An inquiry raises the attempt number by this much, above any attempt made while forwarding the put."""
+"""`inquiry` raises a put's attempt number by this much, to exceed every attempt made while forwarding the put."""
 _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
 
 
@@ -96,14 +96,14 @@ class Committer:
         run(send_to_all(self._node, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)), _ignore)
 
     def _live(self, key: KeyName) -> KeyName:
-        """Add the live epoch to the bucket's name, so that intents stay valid if the bucket is deleted or replaced."""
+        """Add the bucket's epoch (`node.buckets.bucket_epochs`), so that intents stay valid if it is replaced."""
         view = self._node.view
         return (view.bucket_epochs.live(key[0]), key[1]) if view.has_bucket_epochs else key
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         node = self._node
         born, version = node.storage.epochs.born, node.view.version
-        # All attempts must name the same bucket epoch. A repeat with only the bucket's name would be refused.
+        # Fix the bucket epoch (`node.buckets.bucket_epochs`) now: a repeat that named none would be refused.
         request = replace(request, bucket=self._live(_name(request))[0])
         request, close = self._deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
@@ -111,7 +111,7 @@ class Committer:
     def inquiry(self, labelled: PutRequest) -> PutRequest:
         view, delivery = self._node.view, labelled.delivery
         assert delivery is not None, "it has a label"
-        # Only a change of `conflicts` drops completion records, and every member knows of such a change.
+        # Stored replies are lost only by a change of `conflicts`. If there was none, the current version is safe.
         version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
         delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
         never = Context(NO_VERSION)
@@ -157,7 +157,7 @@ class Committer:
         if replies_first:
             node.ports.scheduler.call_soon(partial(reply, result))
         timeout_ms = long_write_ms(node.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
-        # Intents that write nothing are discarded, which takes no sync.
+        # If no intent holds a write, discard them even after a commit, because that needs no sync.
         action = APPLY if done and commit.written else DISCARD
         step = Step(action, intent.transaction, lease_ms=FORGET_AFTER_MS if syncs_later else 0)
         resolved = await send_to_all(node, commit.prepared, step, timeout_ms)
@@ -197,7 +197,7 @@ class _Commit:
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
         puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
         if reads := request.reads:
-            # Naming the primary keeps the message as 0.10 nodes send it.
+            # Name the primary only to keep the message the same as in release 0.10.
             guard = replace(step, action=GUARD, keys=(self.intent.primary,))
             puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in reads.items()]
         if any(put.condition for put in puts):  # Unconditional writes keep the order that their caller chose.
@@ -232,7 +232,7 @@ class _Commit:
     async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
         """Write the primary. If that gets no answer, find out whether it was written."""
         if self._since_began() > limits.COMMIT_MS_MAX:
-            return _AGAIN  # The tombstone of an abort could have been collected by now.
+            return _AGAIN  # By now, an abort's tombstone could have been garbage-collected, hiding the abort.
         table = self._node.view.bucket_epochs
         if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):
             return _AGAIN
@@ -253,7 +253,7 @@ class _Commit:
         return answer
 
     def _commit_record_would_remain(self, sent_ms_ago: float) -> bool:
-        """True if a commit record would still exist. It is removed when old, or by a change of `conflicts` and back."""
+        """True if a commit would still show at the primary. Age, or two changes of `conflicts`, erase its record."""
         return sent_ms_ago < limits.COMMIT_RECORD_KEPT_MS / 2 and self._node.view.version < self._ring_version + 2
 
 

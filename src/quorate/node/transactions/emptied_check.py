@@ -1,14 +1,14 @@
 """Keeps members that have lost their disks together from serving half a transaction.
 
-A member that starts with an empty store is *emptied*, unless it founds or joins the cluster, and stores a note of that.
-It asks the other members for their traces, and whether they are emptied too. While the emptied members could have lost
-part of a transaction (`partial_transactions`), they abstain on the affected buckets. A member drops its note when it
-has bootstrapped and no bucket is affected, not even in keys kept for a rollback, or when it runs with
-`--accept-partial-transactions`.
+A member that starts with an empty store is *emptied*, unless it founds or joins the cluster, and stores a *note* of
+that. It asks the others whether they are emptied too, and for their *traces*: which buckets have had multi-key
+transactions. A bucket is *affected* if it may have lost part of one (`partial_transactions`), and emptied members do
+not vote on its keys. A member drops its note when it has bootstrapped and no bucket is affected, not even in keys kept
+for a rollback, or when it runs with `--accept-partial-transactions`.
 
 Two emptied replicas always see each other's notes: each one's bootstrap waits for the other, and a new connection voids
-a member's last answer. A fellow replica that has not answered counts as emptied, and any silent member may have any
-trace. Complete bootstrap sources prove nothing, because the first emptied replica to finish looks complete.
+a member's last answer. A silent member may have any trace, and counts as emptied if it shares keys with this one.
+Complete bootstrap sources prove nothing, because the first emptied replica to finish looks complete.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ ASK_INTERVAL_MS: Final = 2_000.0
 
 
 class EmptiedCheck:
-    """Decides on which buckets this node abstains after it has lost its disk, and when it stops."""
+    """Decides in which buckets this node must not vote after it has lost its disk, and when it may vote again."""
 
     def __init__(
         self,
@@ -65,11 +65,11 @@ class EmptiedCheck:
         """True while `_clear` and the note's buckets are up to date with the ring and the answers."""
         self._clear = False
         self._was_clear = False
-        """True once no bucket was affected. This disk alone has then lost nothing, even if a bucket's n is lowered."""
+        """True once no bucket was found affected. This disk alone has then lost nothing, even if n is lowered."""
         self._lost = LostDisks()
         """The lost disks and traces on which the latest decision was based."""
         self._complete: LostDisks | None = None
-        """The first complete set of answers since the last lost disk. Later traces belong to whole transactions."""
+        """The first complete set of answers since the last lost disk. Transactions that began later are intact."""
         self._announced: LostDisks | None = None
         self._first_version = view.version
 
@@ -108,7 +108,7 @@ class EmptiedCheck:
         if self._rings.founded:
             self._drop()
             return
-        # Until then the node may be a founder. It stores no note, and a restart finds the store empty again.
+        # Until it learns of a ring, the node may be a founder, so it stores no note. A restart finds it empty again.
         if knows_ring or self._rings.chain.wiped or view.version > self._first_version:
             note.write(view.version if knows_ring and note.version == NOT_KNOWN else note.version)
         if not knows_ring:
@@ -124,11 +124,11 @@ class EmptiedCheck:
         is_bootstrapped = not self._bootstrap.partitions and not note.votes_forgotten()
         if self._judged and self._clear and is_bootstrapped:
             self._drop()
-        elif self._judged:  # During bootstrap, members that have yet to connect are not worth a notice.
+        elif self._judged:  # During bootstrap, do not warn the operator about members that have yet to connect.
             self._announce(self._lost if is_bootstrapped else self._lost._replace(silent=()))
 
     def _drop(self) -> None:
-        """Delete the note, so that this node no longer abstains because of it. Raises `StorageError`."""
+        """Delete the note, so that it no longer stops this node from voting. Raises `StorageError`."""
         self._note.write(0)
         self._announce(LostDisks())
 
@@ -167,14 +167,14 @@ class EmptiedCheck:
             found.append(LostDisks(emptied | fellows, note.version, notes).exposure(view.metadata))
         names = [one.names for one in found]
         note.buckets = None if None in names else frozenset().union(*filter(None, names))
-        # A silent fellow replica may be emptied too, and a silent member may have the only trace.
+        # A silent replica of this node's keys may be emptied too, and any silent member may have the only trace.
         unsure = bool(fellows) and may_have_lost_writes(view.metadata, [*emptied, *fellows])
         self._judged, self._clear = True, note.buckets == frozenset() and not unsure
         self._was_clear |= self._clear
         self._announced = None
         if found[0].buckets:
             self._keep_traces(notes)
-            if not silent and len(emptied) <= len(answers):  # Copy its note: a member may yet lose its disk.
+            if not silent and len(emptied) <= len(answers):  # Copy `all_before` too: its holder may yet lose its disk.
                 self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
 
     def _weighed(self, lost: LostDisks) -> LostDisks:
@@ -188,7 +188,7 @@ class EmptiedCheck:
         return lost
 
     def _fellows(self) -> set[int]:
-        """Return the members that share any register with this node."""
+        """Return the members that share any `conflicts=none` key with this node."""
         view, me = self._view, self._ports.number
         kinds = {one.scheme: one for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}
         groups = {placement.write_replicas for bucket in kinds.values() for placement in bucket.placements}

@@ -1,4 +1,4 @@
-"""The stored note that this member has lost its disk. `emptied_check` decides what it covers, and drops it."""
+"""A stored note that this node has lost its disk, and must not vote on some `conflicts=none` keys (`emptied_check`)."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ NOT_KNOWN: Final = COUNT_MAX
 
 
 class EmptiedNote:
-    """Records that this node has lost its disk, and on which registers it therefore abstains."""
+    """Loads and stores the note, and answers which keys it covers."""
 
     def __init__(self, engine: Engine, view: NodeView) -> None:
         """Load the note, if there is one. Raises `StorageError`."""
         self._engine = engine
         self._view = view
         self.version = 0
-        """The ring version by which the disk was lost; 0 if there is no note. Later bucket epochs have lost nothing."""
+        """The ring version by which the disk was lost, or 0 without a note. Buckets replaced later are intact."""
         self.buckets: frozenset[bytes] | None = None
         """The names of the buckets that the note covers; None means all."""
         self.notice = ""
-        """The message for the operator if transactions could be half-applied; otherwise empty."""
+        """The warning in `quorate status` if transactions could be half-applied; otherwise empty."""
         self.affects_live_keys = False
-        """False if the notice is only about keys that are kept for a rollback."""
+        """False if the warning concerns only a replaced bucket's old keys, which are kept for a rollback."""
         self.votes_forgotten: Callable[[], bool] = lambda: False
         """Returns True while the node has forgotten votes and has not begun to bootstrap (`node.consensus.votes`)."""
         self._stored = 0
@@ -43,19 +43,18 @@ class EmptiedNote:
             self.version = self._stored = NOT_KNOWN if document is None else msgspec.msgpack.decode(document, type=int)
 
     def begin(self) -> None:
-        """Note in memory that this node has started with an empty store, at a ring version that it does not know
-        yet."""
+        """Note in memory that this node has started with an empty store, at a ring version still unknown."""
         self.version = NOT_KNOWN
 
     def covers(self, key: bytes) -> bool:
-        """True if the note makes this node abstain on the register with this storage key."""
+        """True if the note forbids this node to vote on the `conflicts=none` key with this storage key."""
         bucket = split_storage_key(key)[1]
         if not self.version or bucket_epoch_of(bucket) > self.version:
             return False
         return self.buckets is None or bucket_name(bucket) in self.buckets
 
     def bars_plan(self) -> bool:
-        """True if the current plan's next stage would let other replicas serve registers that this note covers."""
+        """True if the running ring change must wait: its next stage would let new replicas serve the covered keys."""
         view, metadata = self._view, self._view.metadata
         plan = view.ring.transition
         if not self.version or self.buckets == frozenset() or plan is None or plan.stage != Stage.READ_OLD:

@@ -1,4 +1,4 @@
-"""What transactions store in registers and send with puts."""
+"""What transactions store in `conflicts=none` records and send with puts. `protocol` explains the terms."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ KeyName = tuple[Bucket, Key]
 
 
 class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Reserves a key for a transaction, and holds its write until the primary has decided (`protocol`)."""
+    """Reserves a key for a transaction, and holds its write until one key, the `primary`, commits or aborts it."""
 
     transaction: Hash
     coordinator: Number
     primary: KeyName
     version: VersionVector
-    """The primary's clock that the commit expects."""
+    """The clock that the primary key must still have for the commit to succeed."""
     patience_ms: Count = 0
     """How long a healthy coordinator may need to commit. Other nodes may abort the transaction after that."""
     now_ms: Count = 0
@@ -32,7 +32,7 @@ class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class CommitRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Stored in a primary to show that a transaction has committed. `keys` may still hold its intents."""
+    """Stored in a transaction's deciding key to show that it has committed. `keys` may still hold its `Intent`s."""
 
     transaction: Hash
     keys: tuple[KeyName, ...]
@@ -54,11 +54,11 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     ticket: Hash = 0
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()
-    """In a `COMMIT`, the other written keys, for the commit record. In a `GUARD`, the primary."""
+    """In a `COMMIT`, the other written keys, for the `CommitRecord`. In a `GUARD`, the primary key."""
     finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
     """The transactions whose commit records this step removes."""
     lease_ms: WaitMs = 0
-    """In a `RESERVE`, the lock's lease. In an `APPLY`, roughly when the sender will make up for the skipped sync."""
+    """In a `RESERVE`, the lock's lease. In an `APPLY`, the delay until the sender syncs; with 0, sync now."""
 
 
 Trace = Annotated[int, Meta(ge=0, le=7)]

@@ -1,8 +1,8 @@
-"""Applies the steps of a transaction (`protocol`) to one register, and decides how an intent affects other requests.
+"""Applies the steps of a transaction (`protocol`) to one key, and decides how they affect other requests.
 
-An intent holds a put, and does not change the key's version until it is applied. Applying cannot fail: the put was
-tried when the intent was stored, the value cannot change under an intent, and the put runs with the time and bucket TTL
-of that trial.
+An *intent* is a pending put, stored in the key. It does not change the key's version until it is applied. Applying
+cannot fail: the put had a *trial* run when the intent was stored, the value cannot change under an intent, and the put
+runs with the time and bucket TTL of that trial.
 
 A proposer may apply a step twice, so every step is idempotent.
 """
@@ -63,7 +63,7 @@ class Blocked(NamedTuple):
 
     intent: Intent
     before: GetResult | None
-    """The reply to a get if the transaction is still open. None if the request must wait for the verdict."""
+    """The reply to a get if the transaction is still open. None if the request must wait for it to end."""
 
 
 def apply(value: RegisterValue, request: Request) -> Result | Blocked:
@@ -99,7 +99,7 @@ def restored(
 def if_committed(
     key: bytes, record: Record, intent: Intent, pages: PageSet | None, names: set[bytes] | None = None
 ) -> Record:
-    """Return `record` as it is if its intent commits. With `names`, only those elements need to be correct."""
+    """Return `record` as it will be if its intent commits. With `names`, only those elements need to be correct."""
     if names is not None and intent.write and is_long((write := _decode(intent.write)).changes):
         changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
         intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
@@ -184,7 +184,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     if not result.done:
         return REFUSED
     if value.dot is None:
-        value.advance()  # The proposer recognises its own proposal by its dot.
+        value.advance()  # Create a version even if nothing changed: the proposer recognises its proposal by the dot.
     _set(value, None, (*pending.commit_records, CommitRecord(step.transaction, step.keys)))
     return DONE
 
@@ -199,10 +199,10 @@ def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
             return OPEN
         value.advance()
     elif not (clock and expected) and not (record is not None and lives(record, value.now_ms())):
-        # While replicas collect a tombstone, it can vanish and return. A new one rules out the expected version.
+        # During garbage collection, a tombstone can vanish and return. Write a new one, so that the commit must fail.
         value.advance()
     elif expected != NO_VERSION and not descends(clock, expected):
-        value.advance()  # The expected version may come from a speculative read, and be decided later.
+        value.advance()  # The expected version may be an undecided proposal. Supersede it, or it could still win.
     return ABORTED
 
 
@@ -247,7 +247,7 @@ class _StoppedClock:
 def _as_prepared(
     record: Record | None, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging
 ) -> RegisterValue:
-    """Return `record` with its clock stopped at the intent's time, so that the put cannot outlive a later expiry."""
+    """Return `record` with time frozen at the intent's, so that the put has the same result as in its trial."""
 
     def event(before: Record | None) -> tuple[Actor, int]:
         return next_event(before)[0], max(intent.now_ms << LOGICAL_BITS, context_of(before).time + 1)

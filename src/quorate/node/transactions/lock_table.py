@@ -1,9 +1,8 @@
-"""Holds back a register's requests at its proposer while they wait for an intent or for the key's lock.
+"""Makes a key's requests wait at its proposer, for the key's lock or for an *intent*, a transaction's pending write.
 
 Without locks, the transactions nearest to a key would win every race. So one that has lost takes a *ticket*, and locks
 its keys as it reads them. Other writers wait until it has written, or its lease ends. A lower ticket is older, and
-takes the lock from a higher one, so transactions never deadlock. An ordinary write breaks a lock rather than miss its
-time limit.
+takes the lock from a higher one, so there are no deadlocks. An ordinary write breaks a lock rather than time out.
 
 Locks live only in memory. Losing them costs an attempt, never correctness.
 """
@@ -58,7 +57,7 @@ class LockTable:
         self.on_blocked: Callable[[bytes], None] = lambda key: None
 
     def admit(self, key: bytes, requests: list[WaitingRequest]) -> list[WaitingRequest]:
-        """Return the requests that the proposer may run now, in order. The others are answered or held back."""
+        """Return the requests that the proposer may run now, in order. The others are answered or made to wait."""
         if len(requests) == 1 and key not in self._locks and _step_of(requests[0]) is None:
             return requests
         first: list[WaitingRequest] = []
@@ -79,13 +78,12 @@ class LockTable:
         return first + others
 
     def block(self, key: bytes, one: WaitingRequest) -> None:
-        """Hold back a request that found an intent, until the intent is resolved."""
+        """Make a request that found an intent wait until the intent is applied or discarded."""
         self._hold(one, self.blocked.setdefault(key, []))
         self.on_blocked(key)
 
     def patient_until_ms(self, write: WaitingRequest, since_ms: float) -> float:
-        """Return when a transaction that has held the key since `since_ms` must give way, so that `write` meets its
-        limit.
+        """Return when a transaction that has held the key since `since_ms` must yield, or `write` would time out.
 
         Even a write with a short time limit does not stop a transaction that has only just taken the key.
         """
@@ -99,8 +97,7 @@ class LockTable:
         return not one.answered
 
     def _passes_lock(self, key: bytes, one: WaitingRequest, step: Step | None, left: deque[WaitingRequest]) -> bool:
-        """True if the key's lock lets the request run now. If it releases the lock, the waiting requests join
-        `left`."""
+        """True if the key's lock lets the request run now. If it unlocks the key, the waiting requests join `left`."""
         lock = self._locks.get(key)
         is_own = lock is not None and step is not None and lock.ticket == step.ticket
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):

@@ -36,12 +36,12 @@ class TracesAsk(PeerMessage, frozen=True, tag=210):
 
 class SnapshotReply(PeerReply, frozen=True, tag=241):
     done: bool = False
-    """True if the stage succeeded: no commit is in flight, the store is pinned, or the pause was never broken."""
+    """True if the stage succeeded: commits have drained, the store is pinned, or no transaction ran in the pause."""
     ring_version: Count = 0
     abstains: Partitions = []
-    """The partitions of the snapshot's bucket on which the member abstains, so that its copies do not count."""
+    """The partitions of the snapshot's bucket in which the member may have lost writes. Its copies do not count."""
     abstains_elsewhere: Partitions = []
-    """The partitions on which the member may abstain in other buckets, where an intent's primary can be."""
+    """The same for all other buckets, which may hold the key that decides a transaction."""
 
 
 class SnapshotStep(PeerMessage, frozen=True, tag=240):
@@ -51,7 +51,7 @@ class SnapshotStep(PeerMessage, frozen=True, tag=240):
     snapshot: Count
     stage: Small
     bucket: BucketOrAll = b""
-    """For `DRAIN` and `PIN`: the bucket's name with its epoch."""
+    """For `DRAIN` and `PIN`: the bucket's name as it is stored (`node.buckets.bucket_epochs`)."""
     members: Numbers = []
     """For `RESUME`: the members that have paused."""
 
@@ -64,7 +64,7 @@ class SnapshotRows(PeerReply, frozen=True, tag=243):
 
 
 class SnapshotRead(PeerMessage, frozen=True, tag=242):
-    """Ask a member for stored records or pages from its pinned store."""
+    """Ask a member for records or pages from the point-in-time view of its store that it keeps for a snapshot."""
 
     id: Count
     snapshot: Count

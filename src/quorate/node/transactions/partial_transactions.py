@@ -1,14 +1,13 @@
-"""Refuse to give up members if a transaction could remain half-applied, unless the operator chooses a remedy.
+"""Refuses to remove lost members if a transaction could remain half-applied, unless the operator chooses a remedy.
 
-Each key is replicated on its own. So if a `conflicts=none` bucket loses acknowledged writes, it can lose some writes of
-a transaction and keep the others. The others have a trace (`node.transactions.traces`). These buckets are *affected*:
+Each key is replicated on its own. So a `conflicts=none` bucket can lose some writes of a transaction and keep others.
+Those have a *trace*, a flag that multi-key transactions leave (`traces`). These buckets are *affected*:
 
-- a bucket that loses writes, and has any trace, even if all its replicas are given up: former ones may have copies;
+- a bucket that loses writes, and has any trace, even if all its replicas are removed: former ones may have copies;
 - a bucket with the trace of a transaction across buckets, if any `conflicts=none` bucket loses writes.
 
-Where the traces are unknown, every bucket counts as having both.
-
-Members that have lost their disks lose the same writes as members that are given up (`LostDisks`).
+Where the traces are unknown, every bucket counts as having both. Members that have lost their disks (*emptied* members,
+`LostDisks`) lose the same writes as members that are removed by force.
 """
 
 from __future__ import annotations
@@ -34,14 +33,14 @@ BUCKETS_NAMED_MAX: Final = 100
 
 
 class Survey(NamedTuple):
-    """The remaining members' answers about their transactions, collected before a plan gives up other members."""
+    """The remaining members' answers about their transactions, collected before lost members are removed."""
 
     traces: Sequence[Traces] = ()
     unfilled: Sequence[int] = ()
     """Members that may have lost writes themselves, and have not finished bootstrapping since."""
     silent: Sequence[int] = ()
     lost_disks: str = ""
-    """If not empty, the `LostDisks.notice` that forbids any plan: new replicas would vote with incomplete copies."""
+    """If not empty, a warning about lost disks. It forbids any change: new replicas would get incomplete copies."""
 
 
 class Exposure(NamedTuple):
@@ -55,7 +54,7 @@ class Exposure(NamedTuple):
 
     @property
     def names(self) -> frozenset[bytes] | None:
-        """The buckets whose keys from before the loss are withheld; None means all with `conflicts=none`."""
+        """The buckets whose keys from before the loss must not be served; None means all with `conflicts=none`."""
         return None if self.spreads else frozenset([*self.buckets, *self.replaced])
 
 
@@ -71,7 +70,7 @@ class LostDisks(NamedTuple):
     """Members whose traces are missing from `notes`."""
 
     def exposure(self, metadata: ClusterMetadata) -> Exposure:
-        """Find the buckets that may hold half a transaction. A bucket epoch that began after a loss is unaffected."""
+        """Find the buckets that may hold half a transaction. A bucket that was replaced after a loss is unaffected."""
         metadata = replace(metadata, buckets=metadata.read_table())
         traces_by_name = _traces_by_name(metadata, [UNKNOWN_TRACES] if self.silent else self.notes)
         found: set[bytes] = set()
@@ -126,9 +125,9 @@ def some_listed(names: Sequence[bytes]) -> str:
 def moves_any(
     before: BucketTable, after: BucketTable, table: BucketEpochs, names: Collection[bytes] | None, version: int
 ) -> bool:
-    """True if a `conflicts=none` bucket with keys from up to ring `version` gets other replicas or another kind.
+    """True if a `conflicts=none` bucket with keys from up to ring `version` changes its n, regions or `conflicts`.
 
-    The new replicas would serve keys that the emptied members withhold. `names` limits the buckets, unless it is None.
+    New replicas would serve keys that emptied members must not. `names` limits the buckets, unless it is None.
     """
     for name in {DEFAULTS, *before.buckets, *after.buckets, *table.buckets} if names is None else names:
         old, new = before.properties(name), after.properties(name)
@@ -150,7 +149,7 @@ def _lost_with(metadata: ClusterMetadata, members: Collection[int]) -> dict[byte
 
 
 def remedied(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
-    """Return the plan's first ring, changed to delete the buckets that `remedy` names. Raises `CallerError`."""
+    """Return the first ring of a membership change, with the buckets in `remedy` deleted. Raises `CallerError`."""
     names = remedy.bucket_names()
     if not names:
         return begun
@@ -167,7 +166,7 @@ def remedy_warnings(remedy: Remedy) -> list[str]:
 
 
 def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]:
-    """Return the reason to refuse the plan whose first ring is `begun`, as a list of one message or none."""
+    """Return the reason to refuse the membership change that starts with the ring `begun`; empty if there is none."""
     if survey.lost_disks:
         return [survey.lost_disks]
     transition = begun.ring.transition
@@ -193,7 +192,7 @@ def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]
 
 
 def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
-    """Return the buckets that the plan could leave with half a transaction. `DEFAULTS` stands for all unnamed ones."""
+    """Return the buckets that the change could leave with half a transaction. `DEFAULTS` means all unnamed ones."""
     transition, table = begun.ring.transition, begun.read_table()
     assert transition is not None, "a plan has begun"
     before = replace(begun, buckets=table)

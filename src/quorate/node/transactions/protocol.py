@@ -43,7 +43,7 @@ RESERVE: Final = 10
 RELEASE: Final = 11
 """Release the key's lock without writing."""
 WRITE: Final = 12
-"""An ordinary put by the holder of the key's lock, which releases the lock."""
+"""An ordinary put by the holder of the key's lock. It also releases the lock."""
 
 NO_VERSION: Final = {1: 1}
 """A version that no key has, because member 0 does not exist."""
@@ -75,7 +75,7 @@ def needs_sync(step: Step | None) -> bool:
     if step.action == COMMIT:
         return bool(step.keys)
     if step.action == APPLY:
-        return not step.lease_ms  # With a lease, the sender syncs later, before it removes the commit record.
+        return not step.lease_ms  # A nonzero `lease_ms` means that the sender syncs later.
     return step.action in (PREPARE, GUARD, CHECK, ABORT, CONCLUDE)
 
 
@@ -94,12 +94,12 @@ class CommitRequest(NamedTuple):
     writes: Sequence[PutRequest]
     """One put for each written key. At least one has the condition `IF_UNCHANGED`; the others may be unconditional.
 
-    A put with a `delivery` becomes the primary, and its completion record outlasts the commit record.
+    A put from `Transactions.label` becomes the primary, so that its stored reply shows the outcome to a retry.
     """
     reads: Mapping[KeyName, Context]
     """The keys that were only read, with the versions that they must still have."""
     ticket: int = 0
-    """The ticket under which the transaction holds locks; 0 if it has none."""
+    """The number under which the transaction holds locks (`lock_table`); 0 if it has none."""
     waited_ms: int = 0
     """Time since the first attempt. Other writers wait that much longer before they abort this transaction."""
 
@@ -155,20 +155,19 @@ class Transactions(Protocol):
         ...
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
-        """Return a put that is `done` if `labelled` ran, and otherwise stops it. To ask again, pass the last
-        inquiry."""
+        """Return a put that is `done` if `labelled` ran, and otherwise cancels it. To ask again, pass that put."""
         ...
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
-        """Wrap a pop or GETDEL and its reply callback, so that it takes nothing once its client has disconnected."""
+        """Wrap a pop or GETDEL and its reply callback, so that it removes nothing once its client has disconnected."""
         ...
 
     def bucket_epoch(self, bucket: bytes) -> int:
-        """Return the bucket's epoch, which changes when the bucket is deleted or replaced."""
+        """Return the id that changes whenever the bucket is deleted or replaced (`node.buckets.bucket_epochs`)."""
         ...
 
     def completion_records_last_ms(self) -> int:
-        """Return how long a completion record surely lasts. Later it may be collected with its tombstone."""
+        """Return how long a labelled put's reply surely stays stored. Later it may be removed with a tombstone."""
         ...
 
     def builder(self) -> Builder | None:

@@ -1,5 +1,6 @@
 """Finishes the transactions of coordinators that have died or are slow.
 
+An *intent* is a pending write, and a *commit record* in the transaction's *primary* key commits it (`protocol`).
 - If requests wait for an intent, their proposer asks the primary. Reads never abort a transaction: while it is open,
   they get the old value. A write aborts it after a timeout, or if its coordinator is disconnected.
 - In the background, every replica resolves old intents in the same way, and removes old commit records.
@@ -64,10 +65,7 @@ class Recovery:
         return await self._backup_pause.outside(lambda: self._finish(key, pending))
 
     async def resolve_intents_of(self, key: bytes, commit_records: Sequence[CommitRecord]) -> bool:
-        """Resolve all intents that depend on these commit records of the primary `key`, whether they committed or not.
-
-        If this returns False, retry later.
-        """
+        """Apply or discard the intents that these commit records of the primary `key` list. If False, retry later."""
 
         async def resolve() -> bool:
             for commit_record in commit_records:

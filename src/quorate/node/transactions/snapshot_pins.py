@@ -1,5 +1,7 @@
-"""A member's side of a snapshot (`snapshots`): it pauses transactions, pins its store, and serves reads from the
-pin."""
+"""A member's part in a snapshot (`snapshots`): it pauses transactions, and serves a *pin*, a frozen view of its store.
+
+For each pause, it *owes rest*: `SNAPSHOT_REST_FACTOR` times as long without one, so that exports cannot starve commits.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +35,7 @@ from quorate.node.transactions.snapshots import (
 )
 
 _REST_OWED_MS_MAX: Final = 400
-"""A member still pauses while it owes this little rest, so that simultaneous exports do not refuse each other."""
+"""A member accepts a new pause while it owes at most this much rest, so that simultaneous exports can all begin."""
 
 Question = SnapshotStep | SnapshotRead
 
@@ -45,7 +47,7 @@ class _Share:
         self.number = number
         self.bucket = bucket
         self.heard = heard
-        """Member → how many frames this node had received from it when the pause began."""
+        """Member → how many network frames this node had received from it when the pause began."""
         self.used_ms = used_ms
         self.paused = True
         self.had_room = False
@@ -135,7 +137,7 @@ class SnapshotPins:
             is_full = self._node.read_only_mode.lacks_space
             share.had_room |= not is_full
             is_used = share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS
-            if is_used and not (is_full and share.had_room):  # The pin's files may have filled the disk.
+            if is_used and not (is_full and share.had_room):  # The files that the pin keeps may have filled the disk.
                 ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
             elif self._shares.get(number) is share:
                 self._close(number)

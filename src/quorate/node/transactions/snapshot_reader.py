@@ -1,10 +1,10 @@
-"""Reads one snapshot (`snapshots`) from the members' pinned stores, using the ring from when it was taken.
+"""Reads one snapshot (`snapshots`) from the members' *pinned* (frozen) stores, using the ring from when it was taken.
 
 All replicas of a key are asked, and a majority must answer. A member that fails once is not asked again.
 
-A commit that only a minority had accepted appears in some majorities and not in others. So if the copies of a key with
-a commit record differ, the reader keeps the first copies that it got: the key's value and the verdict on its intents
-must agree. It does the same for a key that is read in parts.
+A commit that only a minority had accepted appears in some majorities and not in others. So if the copies of a key that
+records a commit differ, the reader keeps the first copies that it got: that key and the transaction's other keys must
+agree. It does the same for a key that is read in parts.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class SnapshotReader:
         self._partitions = view.ring.partitions
         self._now_ms = now_ms
         self._abstains = {member: (set(one.abstains), set(one.abstains_elsewhere)) for member, one in pinned.items()}
-        """Each member that still answers → the partitions on which it abstains, in this bucket and in others."""
+        """Each member that still answers → the partitions where its copies do not count: (this bucket, others)."""
         self._window = 1
         """How many partitions the next read covers. It doubles while replies are not truncated."""
         self._disputed: Copies = {}

@@ -1,10 +1,10 @@
 """Opens the snapshots (`snapshots`) that this node's clients ask for.
 
-The members pin their stores at different moments, and no step of a transaction may begin between the first and the
-last. So they all pause before any pins, and all pin before any resumes. A member that does not answer must send nothing
-to any other member during the pause.
+Each member *pins* its store, which freezes a view of it. No step of a transaction may begin between the first pin and
+the last. So all members pause before any pins, and all pin before any resumes. A member that does not answer must send
+nothing to any other member during the pause.
 
-Markers on every connection (Chandy and Lamport) would avoid the pause, but the transport may lose or reorder them.
+A Chandy-Lamport snapshot would avoid the pause, but the transport may lose or reorder its marker messages.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ class SnapshotService:
             frozen = await self._step(paused, number, FREEZE)
             if missing := [member for member in paused if member not in frozen]:
                 return failure("unavailable", _NOT_PAUSED, missing)
-        # Take the time now: at a later one, a key whose TTL is extended next could seem expired.
+        # Read the clock before pinning. By a later time, a key whose TTL is extended after the pin could seem expired.
         now_ms = self._ports.clock.wall_ms()
         pinned = await self._step(paused, number, PIN, stored)
         resumed = await self._step(members, number, RESUME, paused=paused)

@@ -1,7 +1,7 @@
 """Snapshots of a `conflicts=none` bucket, in which every transaction is whole or absent. `quorate export` reads them.
 
-Transactions pause while each member *pins* its store (`node.transactions.snapshot_service`). A reader takes each key's
-latest copy in a majority of the pins, and resolves an intent by its primary there. See docs/internals/transactions.md.
+Transactions pause while each member *pins* its store, which freezes a view of it (`snapshot_service`). A reader takes
+each key's latest copy in a majority of the pins, and resolves unfinished transactions from the same pins.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SNAPSHOT_LEASE_MS: Final = 60_000
 """A snapshot ends if it is not read for this long."""
 SNAPSHOT_PAUSE_MS_MAX: Final = 4_000
 SNAPSHOT_REST_FACTOR: Final = 4
-"""After a pause, a member waits this many times its length before the next, because any reader can cause one."""
+"""After a pause, a member waits this many times its length before the next, so that readers cannot starve commits."""
 SNAPSHOT_ROWS_MAX: Final = 512
 SNAPSHOT_BYTES_MAX: Final = MIB
 """A reply to `SnapshotRead` ends with the row that reaches this size, or `SNAPSHOT_ROWS_MAX`."""
@@ -31,7 +31,7 @@ SNAPSHOT_BYTES_MAX: Final = MIB
 DRAIN: Final = 1
 """Begin no commit, and wait for those in flight."""
 FREEZE: Final = 2
-"""Refuse the steps of transactions. Only needed if some commit has outlasted the drain."""
+"""Refuse the steps of transactions. Only needed if some commit was still running when `DRAIN` timed out."""
 PIN: Final = 3
 RESUME: Final = 4
 """End the pause, and report whether any transaction may have run during it."""
@@ -61,7 +61,7 @@ class Snapshot(Protocol):
     async def entry(self, key: bytes) -> Entry | Failure: ...
 
     async def fetch_pages(self, missing: PagesMissing) -> Failure | None:
-        """Add at least one of the missing pages to their set."""
+        """Fetch at least one of the missing pages into `missing.pages`."""
         ...
 
 

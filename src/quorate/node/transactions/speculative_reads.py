@@ -18,8 +18,7 @@ from quorate.node.transactions.intent_types import KeyName
 
 
 def read_speculatively(node: NodeContext, name: KeyName) -> GetResult | None:
-    """Read the local copy of `name`, whose bucket includes its epoch. None if it is large, unusable or probably
-    stale."""
+    """Read the local copy of `name`, a stored bucket name and a key. None if it is large, unusable or likely stale."""
     view, registers = node.view, node.storage.registers
     bucket = view.bucket(name[0])
     partition, placement = node.place(bucket, *name)

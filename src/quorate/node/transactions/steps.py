@@ -27,8 +27,7 @@ def send(node: NodeContext, request: PutRequest) -> Wait[Answer]:
 
 
 async def send_some(node: NodeContext, requests: Sequence[PutRequest], insists: bool) -> list[Answer]:
-    """Send the requests together. With `insists`, retry those shed by a busy node instead of failing the
-    transaction."""
+    """Send the requests concurrently. With `insists`, retry those that an overloaded node has refused."""
     if len(requests) == 1:
         answers = [await send(node, requests[0])]
     else:
@@ -44,8 +43,7 @@ async def send_some(node: NodeContext, requests: Sequence[PutRequest], insists: 
 
 
 async def send_to_all(node: NodeContext, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0) -> bool:
-    """Send a step to each key, and return True if all took it. Always-writable keys have no intents, and are
-    skipped."""
+    """Send a step to each key, and return True if none failed. Keys in always-writable buckets are skipped."""
     keys = [key for key in keys if node.view.bucket(key[0]).serialised]
     all_done = True
     for at in range(0, len(keys), FAN_OUT_REQUESTS_MAX):
@@ -56,7 +54,7 @@ async def send_to_all(node: NodeContext, keys: Sequence[KeyName], step: Step, ti
 
 
 async def ask_primary(node: NodeContext, intent: Intent, action: int) -> int | None:
-    """Return the verdict on the transaction of `intent`, or None if its primary did not answer."""
+    """Ask the key that decides the transaction: returns `OPEN`, `COMMITTED` or `ABORTED`, or None without an answer."""
     request = PutRequest(*intent.primary, context=Context(intent.version), step=Step(action, intent.transaction))
     answer = await send(node, request)
     return None if isinstance(answer, Failure) else _VERDICTS.get(answer.outcomes)  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""Ask the remaining members which buckets have had transactions (`node.transactions.partial_transactions`)."""
+"""Asks which buckets have had multi-key transactions, before lost members are removed (`partial_transactions`)."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class TraceSurvey:
         self._ports.transport.send(member, self._reply(message.id))
 
     def _reply(self, id: int) -> TracesReply:
-        # Abstaining counts too: a node that has forgotten its votes must bootstrap a second time.
+        # A node that may not vote yet also lacks writes: it must bootstrap a second time (`node.consensus.votes`).
         unfilled = bool(self._bootstrap.partitions) or self._registers.abstains(storage_key(0, DEFAULTS, b""))
         traces = replace(self._registers.traced.traces(), emptied=self._emptied.version)
         return TracesReply(id, traces, unfilled or bool(self._emptied.notice))

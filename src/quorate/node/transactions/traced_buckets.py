@@ -1,7 +1,7 @@
-"""This node's notes of the buckets in which it has stored a trace of a transaction (`node.transactions.traces`).
+"""Notes the buckets in which this node has stored a *trace*, the flag that multi-key transactions leave (`traces`).
 
-A note is written in the same batch as its first record, and stays until its bucket epoch is dropped. So it
-outlives tombstones, and `quorate force` needs no scan.
+A note is written in the same batch as its first record, and stays until the bucket's keys are dropped as a whole
+(`node.buckets.bucket_epochs`). So it outlives tombstones, and `quorate force` needs no scan.
 """
 
 from __future__ import annotations
@@ -21,14 +21,12 @@ TRACES_KEY: Final = b"traced buckets"
 
 
 class TracedBuckets:
-    """Stores the set of buckets in which this node has written a trace of a transaction."""
-
     def __init__(self, engine: Engine, commits: CommitQueue, view: NodeView) -> None:
         """Load the stored notes. Raises `StorageError`."""
         self._commits = commits
         self._view = view
         stored = engine.get(Space.META, TRACES_KEY)
-        # Damaged notes make every bucket count as traced.
+        # If the notes are damaged, assume that every bucket has had transactions.
         found = Traces() if stored is None else Traces({}, view.version + 1)
         if stored is not None and (document := opened(stored)) is not None:
             found = msgspec.msgpack.decode(document, type=Traces)
@@ -40,7 +38,7 @@ class TracedBuckets:
         return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
 
     def may_have(self, bucket: bytes) -> bool:
-        """True if this bucket (a name with its epoch) may have had multi-key transactions."""
+        """True if the bucket with this stored name may have had multi-key transactions."""
         noted = bucket in self._buckets or bucket_epoch_of(bucket) < self._all_before
         return noted and not self._view.bucket_epochs.is_dropped(bucket)
 
@@ -56,13 +54,13 @@ class TracedBuckets:
             self._save()
 
     def note_all_before(self, id: int) -> None:
-        """Note that every bucket whose epoch is below `id` may have any trace."""
+        """Note that every bucket whose epoch (`node.buckets.bucket_epochs`) is below `id` may have any trace."""
         if id > self._all_before:
             self._all_before = id
             self._save()
 
     def on_ring(self) -> None:
-        """Note the buckets whose transactions left no traces before a migration. The ring names them."""
+        """Note the buckets that the ring lists as having had transactions without traces, before a format migration."""
         migration = self._view.metadata.migration
         if migration is msgspec.UNSET:
             return

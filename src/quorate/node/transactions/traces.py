@@ -1,8 +1,8 @@
-"""Traces show which buckets hold the effect of a multi-key transaction.
+"""A *trace* is a flag in a record, which shows that a multi-key transaction has written the key.
 
-A transaction is half-applied only if some surviving key has its effect. So the trace travels with the effect: an intent
-or commit record leaves it in the register, and every later version inherits it. Each node notes the buckets in which it
-has stored a trace (`traced_buckets`), and `partial_transactions` uses these notes when members are lost.
+A transaction is half-applied only if some surviving key has its effect. So an intent or commit record (`protocol`) sets
+the trace, and every later version of the key inherits it. Each node notes the buckets in which it has stored a trace
+(`traced_buckets`), and `partial_transactions` uses these notes when members are lost.
 
 A flag in the ring would make a bucket's first transaction need a majority of all members. Looking for intents and
 commit records would miss a copy that got only the result, by repair.
@@ -33,9 +33,9 @@ class Traces(msgspec.Struct, frozen=True, array_like=True):
     """The buckets in which one node has stored traces of transactions."""
 
     buckets: Annotated[dict[Bucket, Trace], msgspec.Meta(max_length=TRACED_BUCKETS_MAX)] = {}
-    """Bucket name with its epoch → the union of the traces stored in that bucket."""
+    """Stored bucket name (`node.buckets.bucket_epochs`) → the union of the traces stored in that bucket."""
     all_before: Count = 0
-    """Every bucket whose epoch is below this number may have any trace."""
+    """Every bucket whose epoch (`node.buckets.bucket_epochs`) is below this number may have any trace."""
     emptied: Count = 0
     """Only in replies: the ring version by which the node lost its disk (`emptied_check`); 0 if it has not."""
 

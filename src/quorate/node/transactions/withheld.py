@@ -1,8 +1,8 @@
-"""The registers that a node withholds once the operator has given it up, by `force` or with `--stopped`.
+"""The `conflicts=none` keys that a node *withholds* after the operator has *given it up*, by `force` or `--stopped`.
 
 They may hold transactions that the cluster has lost. Handing them over key by key could apply half of one, if other
-lost nodes have the remaining keys or the cluster has overwritten them. So the node neither serves nor removes any
-register of a bucket that may have had transactions, unless it runs with `--accept-partial-transactions`.
+lost nodes have the remaining keys or the cluster has overwritten them. So the node neither serves nor removes any key
+of a bucket that may have had transactions, unless it runs with `--accept-partial-transactions`.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Withheld:
             plan, given_up = ring.transition, me in ring.stopped
             self._leaves_in_order = plan is not None and plan.stage == Stage.READ_NEW and me in plan.leaving
             self._leaves_in_order &= not given_up
-        else:  # The ring also lists a region that left normally as owing writes, but it was not given up.
+        else:  # A node whose region left normally also has `owes_since_ms` set, but was not given up.
             owes = any(gone.number == me and gone.owes_since_ms > LONG_AGO_MS for gone in ring.departed)
             given_up = owes and not self._leaves_in_order
         self.given_up = given_up and not self._ports.options.accept_partial_transactions
@@ -49,7 +49,7 @@ class Withheld:
         return self._view.bucket(bucket).serialised and self._traced.may_have(bucket)
 
     def note(self, key: bytes) -> None:
-        """Note the bucket of a withheld record, so that the operator can be told about it."""
+        """Note the bucket of a withheld record, to report it to the operator."""
         if not self._view.is_member and len(self.buckets) < BUCKETS_NAMED_MAX:
             self.buckets.add(bucket_name(split_storage_key(key)[1]))
 

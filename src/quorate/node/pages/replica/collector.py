@@ -1,12 +1,12 @@
-"""The garbage collector for pages. It removes those that no record or hint refers to, and verifies the others.
+"""A mark-and-sweep garbage collector for pages. It removes those that no record or hint needs, and verifies the rest.
 
-For each key, it notes the stored roots, and waits for `PAGES_KEPT_MS`, so that readers and messages with an older
-record can finish. Trees that are used during the wait are noted too. Then it marks these trees, and sweeps all other
-pages, parents first. No other node is involved.
+For each key, it notes the stored roots in a *guard*, and waits for `PAGES_KEPT_MS`, so that readers and messages with
+an older record can finish. Trees that are used during the wait are noted too. Then it marks these trees, and removes
+all other pages, parents first. No other node is involved.
 
 A key is due when half its size has been written, so the cost per write does not grow with the collection. A busy key
 with many small members waits longer. A slow walk over all keys with pages finds those that were deleted or have moved,
-and verifies each key once per sweep interval.
+and verifies each key once per `sweep_interval_ms`.
 """
 
 from __future__ import annotations
@@ -90,8 +90,7 @@ class PageCollector:
             await self._collect(due, admitted=False)
 
     def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
-        """True if `key` has enough garbage to collect. `before_bytes` is the value of `written_bytes` at the last
-        check."""
+        """True if `key` has enough garbage to collect. `before_bytes` is `written_bytes` at the last check."""
         record = self._record_of(key)
         rows = paged_rows(record) if written_bytes != before_bytes else 0
         return written_bytes >= paged_bytes(record) // 2 + (rows * _BUSY_BYTES_PER_ROW if rows > _BUSY_ROWS_MIN else 0)
@@ -146,8 +145,7 @@ class PageCollector:
         return [*roots, *self._store.staged(key), *self._transfer.fetching.get(key, ())]
 
     async def _collect(self, keys: list[bytes], admitted: bool) -> None:
-        """Collect the garbage of `keys`. Only optional work is `admitted`, and yields to load: new garbage cannot
-        wait."""
+        """Collect the garbage of `keys`. With `admitted`, obey the rate limit of background work."""
         guards, own = self._store.guards, {}
         for place, key in enumerate(keys, 1):
             try:
@@ -162,7 +160,7 @@ class PageCollector:
         await pause(self._ports, PAGES_KEPT_MS)
         waits = 0
         for key, number in own.items():
-            # Log entries from before the guard may build on trees that it does not protect.
+            # Wait until older entries have left the page log: they may patch pages that the guard does not protect.
             while self._store.logs.has_older(key, number) and waits < _LOG_WAITS_MAX:
                 waits += 1
                 await pause(self._ports, _LOG_WAIT_MS)

@@ -19,7 +19,7 @@ _HOLDERS: Final = range(CONFLICT, CONFLICT - CONFLICT_SCANS_MAX, -1)
 
 
 class ConflictReplies:
-    """Runs a bounded number of passes over collections at once."""
+    """Computes these replies. Each may scan a whole collection, so at most `CONTESTS_MAX` run concurrently."""
 
     def __init__(self, ports: Ports, store: PageStore) -> None:
         self._ports = ports
@@ -27,8 +27,7 @@ class ConflictReplies:
         self._free = list(_HOLDERS)
 
     def tell(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
-        """Call `reply` with what conflicts with the put, or with a status that refuses it: without that, the copy must
-        not count."""
+        """Reply with what conflicts with the put, or else refuse it, so that this copy does not count."""
         if (found := told_by_trees(conflict)) is not None:
             reply(found)
         elif self._free:

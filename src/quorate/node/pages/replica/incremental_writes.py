@@ -1,7 +1,6 @@
-"""Prepares a write in steps, while other writes to its key wait.
+"""Prepares a slow write in short steps, while other writes to its key wait.
 
-The write either changes many members (`node.pages.long_writes`), or needs a pass over the collection
-(`node.pages.selections`).
+The write changes many members (`node.pages.long_writes`), or must filter the collection (`node.pages.selections`).
 """
 
 from __future__ import annotations
@@ -88,7 +87,7 @@ async def _precompute(
 
 
 def select(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _Then) -> None:
-    """Wait for a selection, but only for half the time left until `ends_ms`: the write needs the rest."""
+    """Wait for a filtered tree, but only for half the time left until `ends_ms`: the write needs the rest."""
     waiting = [then]
 
     def end(failure: Failure | None) -> None:

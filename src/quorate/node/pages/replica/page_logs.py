@@ -1,8 +1,8 @@
 """The page logs of all keys on this node (`node.pages.page_log`). Every entry is both in memory and in the engine.
 
-Invariants:
+A *round* is one pass of `writer`, which stores the logged pages that are still `needed`. Invariants:
 - A key's entries are removed newest first, and only while none of its pages is `needed`. So after a crash, every patch
-  still has its base.
+  still has the page that it applies to.
 - A stored page has a logged child only while that child is `needed`. After a restart, all logged pages are.
 """
 
@@ -20,11 +20,11 @@ from quorate.storage.commit_queue import CommitQueue
 
 _ENTRY_BYTES: Final = 150
 _PAGE_BYTES: Final = 110
-"""The memory that Python needs for an entry beside its bytes, and for each of its pages."""
+"""Python's memory overhead for one log entry (`_ENTRY_BYTES`), and for each page in it."""
 _BUSY_WRITES: Final = 4
 """A key is logged after this many writes in one round. With fewer, hardly any page is replaced before it is stored."""
 _OWN_BYTES_MAX: Final = PAGE_LOGS_BYTES_MAX // 4 * 3
-"""This node's own writes may use this much. The rest is for peers' entries, which cost more to store as pages."""
+"""The share of the logs' memory for this node's own writes. The rest is for peers' entries, which save more work."""
 _number: Final = attrgetter("number")
 
 
@@ -96,8 +96,7 @@ class PageLogs:
                 log.need(root)
 
     def seal(self, key: bytes, roots: Iterable[bytes]) -> None:
-        """Mark the key's current entries for removal. The trees `roots` stay, and so do those that are used from now
-        on."""
+        """Mark the key's current entries for removal. The trees `roots`, and any used from now on, are kept."""
         self.by_key[key].sealed = self.number
         self.need(key, roots)
 
@@ -106,7 +105,7 @@ class PageLogs:
         return log is not None and log.entries[0].number < number
 
     def remove_sealed(self, key: bytes, count: int) -> None:
-        """Remove up to `count` of the key's sealed entries, newest first."""
+        """Remove up to `count` of the entries that `seal` has marked, newest first."""
         log = self.by_key[key]
         assert not log.needed, "the pages that are needed were stored first"
         end = bisect_left(log.entries, log.sealed, key=_number)

@@ -29,7 +29,7 @@ from quorate.node.versions.write_rules import HEALTHY, Rules
 
 
 class PagedPuts:
-    """Runs `NodeVersions` on a partial record, and stores the pages of the result."""
+    """Runs `NodeVersions` on a small substitute for the paged record, and stores the pages of the result."""
 
     def __init__(self, storage: NodeStorage) -> None:
         self._new_versions = storage.new_versions
@@ -45,8 +45,7 @@ class PagedPuts:
         first: FirstRound | None = None,
         rules: Rules = HEALTHY,
     ) -> Coordinated:
-        """`NodeVersions.coordinate`, or with `first` the put's second round. Also raises `StorageError`, such as
-        `LongSelection`."""
+        """Like `NodeVersions.coordinate`; with `first`, runs `node.plain.second_round`. Also raises `StorageError`."""
         if first is not None:
             return self._second_round(key, found, first, last_write_wins)
         record = found[0]
@@ -80,12 +79,11 @@ class PagedPuts:
         context: Context | None,
         make: Callable[[Record], Coordinated],
     ) -> Coordinated:
-        """A put that removes the elements which `replaced` covers. `make` applies it to a partial record of
-        `record`."""
+        """Remove the elements that `replaced` covers. `make` runs the put on a small substitute for `record`."""
         since = 0 if context is None else context.since
         stored, members = puts.staying(pages, record, replaced, since), puts.unread_stand_ins(record, since)
         kept = stored
-        if members:  # Only live members are replaced, and need observed resets.
+        if members:  # Expired members stay, so the put records no counter resets for them.
             record = puts.without_older(pages, record, since)
             kept = puts.staying(pages, record, replaced)
         members += puts.stand_ins(record, kept, replaced)
@@ -99,8 +97,8 @@ class PagedPuts:
             made = make(puts.partial_record_of(record, members + sums + observed))
             return made, puts.resets_after(record, decode_record(made[1]), reset_tops, replaced)
 
-        # The put's own shards need no observed resets. It continues the marker's actor, unless elements of that actor
-        # stay.
+        # A put need not record resets of its own actor's counters. So first try the actor that this node would reuse
+        # (`marker`), which is possible only if none of that actor's elements stay.
         trees = puts.trees_of(record)
         has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
         if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
@@ -111,8 +109,7 @@ class PagedPuts:
         return self._stored(pages, made, stored, resets)
 
     def _second_round(self, key: bytes, found: Previous, first: FirstRound, last_write_wins: bool) -> Coordinated:
-        """The put's second round. It leaves the members that no replica has reported, and those of actors whose members
-        the first round has left."""
+        """Run the second round. It keeps members that no replica reported, or whose actors' members the first kept."""
         body, told, reset = first
         versions, sent = self._new_versions, decode_record(body)
         here = found[0] or sent
@@ -143,8 +140,7 @@ class PagedPuts:
         )
 
     def _after(self, pages: PageSet, record: Record, reset: Record) -> Record:
-        """`record` with the reset trees of `reset`, and only the members that survive it. The merge resets their
-        shards."""
+        """`record` with the `reset_trees` of `reset`, and only the members that survive a merge with it."""
         merged = self._store.synced(pages.key, record, reset)
         members = puts.trees_of(_paged(pages, merged, layout.fanout_of(reset)))
         resets = reset_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)

@@ -1,6 +1,6 @@
-"""Makes long selections (`node.pages.selections`) in steps, and keeps each key's latest ones to build on.
+"""Builds *selections*, filtered copies of a tree (`node.pages.selections`), in steps, and caches each key's latest.
 
-Their pages are stored like any others, but no record refers to them. The collector removes them once they are unused.
+Their pages are stored like any others, but no record refers to them. `collector` removes them once they are unused.
 """
 
 from __future__ import annotations
@@ -39,8 +39,7 @@ class Selector:
         self._store = store
         self._fetch = fetch
         self._waiting: dict[bytes, deque[tuple[LongSelection, _Reply]]] = {}
-        """The queue of each storage key. Its first request is running, and the others can usually build on that
-        result."""
+        """The queue of each storage key. Its first request is running, and the others can usually reuse the result."""
 
     def select(self, wanted: LongSelection, reply: _Reply) -> None:
         """Make the selection, add it to `wanted.pages`, and call `reply` with None or a failure."""
@@ -112,6 +111,5 @@ class Selector:
         return top, edit.top
 
     def _stored_roots(self, key: bytes, tops: Iterable[Element | None]) -> list[bytes]:
-        """The roots of those `tops` that are stored here. A node that is not a replica does not store a selection's
-        source."""
+        """The roots of those trees that are stored here. Only a replica stores the tree that was filtered."""
         return [root for top in tops if top is not None for root in roots_of((top,)) if self._store.keeps(key, root)]

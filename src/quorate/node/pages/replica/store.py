@@ -1,8 +1,7 @@
 """Stores the pages of this node's large collections, separately for each storage key.
 
-The latest pages of a busy key are only in its log (`page_logs`). To other modules, they count as stored.
-
-Invariants:
+The latest pages of a busy key are only in its log (`page_logs`), but count as stored. A *holder* is a number under
+which unfinished work, such as a merge in many steps, protects its trees from garbage collection. Invariants:
 - If a page is stored, so are all pages below it. Children are written first, and parents are removed first.
 - A record or hint is stored only if its roots are. So checking a root is enough.
 - `collector` and `writer` remove a page only if nothing has used it for `PAGES_KEPT_MS`.
@@ -56,12 +55,12 @@ _URGENT: Final = 1 << 62
 _WAITS_MAX: Final = 4
 _MERGING: Final = -1
 _MERGED: Final = -2
-"""The holders (`PageStore.hold`) of the trees of a running long merge, and of the last finished one."""
+"""The holders for a merge that is running in steps (`_MERGING`), and for the last finished one."""
 SELECTING: Final = -3
 _SELECTED: Final = -4
-"""The holders of the trees of a running selection, and of the finished ones."""
+"""The holders for a filtered tree (`node.pages.selections`) that is being built, and for the finished ones."""
 CONFLICT: Final = -5
-"""This holder and the lower ones are for the passes that `conflicts` runs."""
+"""This holder and all lower numbers are for the scans that compute replies to conflicting puts (`conflicts`)."""
 
 
 class Guard:
@@ -73,7 +72,7 @@ class Guard:
         self.roots = dict.fromkeys(roots)
         """The roots of trees that must survive whole."""
         self.added: set[bytes] = set()
-        """Pages written since. Each of their children is also in this set, or belongs to one of `roots`."""
+        """The pages written since the guard was created. Their children are in this set too, or below `roots`."""
 
 
 def _ignore(*arguments: object) -> None:
@@ -89,8 +88,7 @@ def _never(key: bytes) -> bool:
 
 
 class PageStore:
-    """Reads, caches and writes pages, and protects those in use from collection. Every method may raise
-    `StorageError`."""
+    """Reads, caches and writes pages, and protects them from garbage collection. Methods raise `StorageError`."""
 
     def __init__(self, commits: CommitQueue, clock: Clock, count: Callable[[str], None]) -> None:
         self._commits = commits
@@ -105,7 +103,7 @@ class PageStore:
         self._early: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
         """Peers' log entries that build on trees which this node does not have yet."""
         self.may_log: Callable[[bytes], bool] = _never
-        """`PageTransfer` sets this and the other callbacks that need the network."""
+        """Returns True if a key's pages may be logged. `PageTransfer` sets this and the other network callbacks."""
         self._last_roots: dict[bytes, list[bytes]] = {}
         """For each storage key, the roots of its last record, known to be stored. The next write builds on them."""
         self._young_rows = 0
@@ -119,8 +117,7 @@ class PageStore:
         self._staged: dict[bytes, tuple[dict[bytes, None], float]] = {}
         """For each storage key, the trees that no record refers to yet, and until when they are kept."""
         self.defer: Callable[[int, PeerMessage, float, PagesMissing], None] = _ignore
-        """Fetches the pages that a member's message needs, and then delivers it again. The number is the message's
-        age."""
+        """Called with (sender, message, age in ms, error). Fetches the missing pages, and redelivers the message."""
         self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = _ignore
         self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _ignore
         self.own_record: Callable[[bytes], Record | None] = _no_record
@@ -128,10 +125,10 @@ class PageStore:
         self._held: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
         """For each storage key and holder, the trees that the holder works on, and until when they are kept."""
         self._merges: dict[bytes, Merge] = {}
-        """The last long merge of each storage key."""
+        """For each storage key, the last merge that ran in steps. The next merge builds on its result."""
         self._merging: set[bytes] = set()
         self._selections: dict[bytes, Selections] = {}
-        """The last long selections of each storage key."""
+        """For each storage key, the latest filtered trees that were built in steps (`node.pages.selections`)."""
 
     def of(self, key: bytes) -> PageSet:
         return PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
@@ -162,8 +159,7 @@ class PageStore:
         self._restore(key, [page])
 
     def restore(self, error: StorageError) -> None:
-        """Call this when a write fails. If pages below a stored root were missing, it fetches them, and has the rest
-        checked."""
+        """Call this when a write fails. If pages were missing, it fetches them, and has the key's others verified."""
         if isinstance(error, PagesMissing):
             self._restore(error.pages.key, error.ids)
 
@@ -226,13 +222,12 @@ class PageStore:
             self.logs.need(key, [root])
 
     def begin_guard(self, key: bytes, roots: list[bytes]) -> None:
-        """Start protecting the key's trees in use. The collector marks `roots` later, so they must outlast the log."""
+        """Protect the key's trees from a garbage collection that begins now. `roots` must outlast the page log."""
         self.guards[key] = Guard(roots)
         self.logs.need(key, roots)
 
     def _missing(self, key: bytes, roots: Iterable[bytes]) -> list[bytes]:
-        """Those of `roots` that are not stored. The others are protected, as by `keeps`. For most writes, this needs no
-        read."""
+        """The `roots` that are not stored. The others are protected as by `keeps`, usually without a disk read."""
         missing, known = [], self._last_roots.get(key)
         for root in roots:
             if known is not None and root in known:
@@ -321,13 +316,13 @@ class PageStore:
         return merge
 
     def _last_merge(self, key: bytes) -> Merge | None:
-        """The key's last long merge, if its trees are still held."""
+        """The key's last merge that ran in steps. None if its trees are no longer protected from garbage collection."""
         if key in self._merges and _MERGED not in self._holders(key):
             del self._merges[key]
         return self._merges.get(key)
 
     def selections(self, key: bytes) -> Selections:
-        """A copy of the key's last selections, if their trees are still held."""
+        """A copy of the key's cached filtered trees (`node.pages.selections`). Empty if their pages may be gone."""
         return dict(self._selections.get(key, {})) if _SELECTED in self._holders(key) else {}
 
     def keep_selections(self, key: bytes, selections: Selections, roots: list[bytes]) -> None:
@@ -338,8 +333,7 @@ class PageStore:
             del self._selections[next(iter(self._selections))]
 
     def defers(self, member: int, message: PeerMessage, age_ms: float, key: bytes, body: bytes) -> bool:
-        """True if the record `body` in `message` needs pages or a long merge. The message is delivered again when it is
-        ready."""
+        """True if the record `body` cannot be merged yet. `message` is then redelivered once it can, or is dropped."""
         try:
             missing = self.lacking(key, body)
         except StorageError:
@@ -374,7 +368,7 @@ class PageStore:
         return sum(map(len, made))
 
     def hold(self, key: bytes, holder: int, roots: list[bytes]) -> None:
-        """Keep the trees `roots` for `PAGES_STAGED_MS`, in place of those that `holder` held before."""
+        """Protect the trees `roots` for `PAGES_STAGED_MS`, and release those that `holder` protected before."""
         holders = self._holders(key)
         holders[holder] = (roots, self._clock.monotonic_ms() + PAGES_STAGED_MS)
         self._held.pop(key, None)
@@ -387,8 +381,7 @@ class PageStore:
         return {holder: held for holder, held in self._held.get(key, {}).items() if now_ms <= held[1]}
 
     def stage(self, key: bytes, roots: Iterable[bytes], instead_of: Iterable[bytes]) -> None:
-        """Keep the trees `roots` for `PAGES_STAGED_MS`, although no record refers to them yet, and release
-        `instead_of`."""
+        """Protect trees that no record refers to yet for `PAGES_STAGED_MS`, and release the trees `instead_of`."""
         staged = self._staged.pop(key, ({}, 0.0))[0]
         for root in instead_of:
             staged.pop(root, None)
@@ -462,8 +455,7 @@ class PageStore:
         self._note_written(key, 0)
 
     def take(self, push: PagesPush) -> None:
-        """Store the pages that a peer has pushed, if this node has the trees that they build on. Otherwise only cache
-        them."""
+        """Store the pages that a peer has pushed. If this node lacks the trees that they build on, only cache them."""
         key, sources, entry = push.key, push.sources, push.entry
         if self._missing(key, sources):
             for encoded in push.pages:
@@ -480,8 +472,7 @@ class PageStore:
                 self.put_all(key, list(built), list(built.values()), sources)
 
     def take_early(self, key: bytes) -> None:
-        """Retry the waiting log entries of `key` after a fetch. Without them, a replica of a busy key might never catch
-        up."""
+        """After a fetch, retry peers' log entries that came too early, or a busy key might never catch up."""
         for _ in range(len(self._early)):
             push = self._early.popleft()
             if push.key == key:
@@ -490,8 +481,7 @@ class PageStore:
                 self._early.append(push)
 
     def put_all(self, key: bytes, ids: list[bytes], pages: list[bytes], below: list[bytes]) -> None:
-        """Store `pages`, children first. Their other children must be in the trees `below`, which the caller
-        `keeps`."""
+        """Store `pages`, children first. Any other child must be in the trees `below`, checked with `keeps`."""
         if not ids:
             return
         prefix, size_bytes = page_key(key), 0
@@ -536,7 +526,7 @@ class PageStore:
         self._note_written(key, len(encoded))
 
     def remove_sealed(self, key: bytes, count: int) -> None:
-        """Remove up to `count` sealed entries from the key's log."""
+        """Remove up to `count` entries from the key's page log, among those that are marked for removal."""
         self._last_roots.pop(key, None)
         self.logs.remove_sealed(key, count)
 

@@ -45,8 +45,7 @@ _PATIENT_MISSES: Final = 3
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
 _Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
-"""A queued fetch: the roots, the member to ask first (0: any), the callback, and a record whose long merge to
-prepare."""
+"""A queued fetch: the roots, the member to ask first (0: any), the callback, and any record to merge afterwards."""
 
 
 class PageTransfer:
@@ -78,8 +77,7 @@ class PageTransfer:
     # --- sending ---
 
     def may_log(self, key: bytes) -> bool:
-        """True if the pages of `key` may be logged. Other regions merge writes in another order, and often lack a
-        patch's base."""
+        """True if `key` may use a `page_log`. Not across regions: they often lack the page that a patch applies to."""
         return not self._view.placement_of(key).far
 
     def _on_ask(self, member: int, message: PagesAsk, age_ms: float) -> None:
@@ -131,8 +129,7 @@ class PageTransfer:
         self.supply(missing, member, done)
 
     def supply(self, missing: PagesMissing, member: int, done: Callable[[bool], None]) -> None:
-        """Fetch the pages, or prepare the merge, for which an operation has raised `missing`. Then call
-        `done(succeeded)`."""
+        """Fetch the pages, or prepare the merge, that an operation was `missing`. Then call `done(succeeded)`."""
         merged = missing.record if isinstance(missing, LongMerge) else None
         self.fetch(missing.pages.key, missing.ids, member, done, merged)
 
@@ -144,8 +141,7 @@ class PageTransfer:
         done: Callable[[bool], None],
         merged: Record | None = None,
     ) -> None:
-        """Fetch and store the trees `roots`. Fetches for one key run one at a time, because they need nearly the same
-        pages."""
+        """Fetch and store the trees `roots`. A key's fetches run in sequence, as they need nearly the same pages."""
         waiting = self._waiting.get(key)
         if waiting is not None:
             waiting.append((roots, member, done, merged))
@@ -237,8 +233,7 @@ class PageTransfer:
         timeout_ms: int,
         ends: bool = False,
     ) -> dict[bytes, bytes]:
-        """Download some of the pages `ids` from the first source that has any. That source moves to the front of
-        `sources`."""
+        """Download some of the pages `ids` from the first source that has any, and try that one first next time."""
         asked, kept = list(ids[:PAGES_ASKED_MAX]), list(roots[:PAGES_ASKED_MAX])
         for member in list(sources):
             reply = await answer(self._peers, member, lambda id_: PagesAsk(id_, key, asked, kept, ends), timeout_ms)
@@ -255,7 +250,7 @@ class PageTransfer:
     def read(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         if not isinstance(missing, LongSelection):
             run(self._read(missing.pages, missing.ids), reply)
-        elif self._read_only_mode.reason:  # Making a selection writes pages.
+        elif self._read_only_mode.reason:  # Building a filtered tree (`selections`) writes pages.
             reply(Failure("unavailable", f"this node is fenced: {self._read_only_mode.reason}"))
         else:
             self._store.select(missing, reply)
@@ -263,7 +258,7 @@ class PageTransfer:
     async def _read(self, pages: PageSet, ids: Sequence[bytes]) -> Failure | None:
         pages.misses += 1
         sources, timeout_ms = self._sources(pages.key, 0), self._ports.options.request_timeout_ms
-        # Queues are used at their ends, so fetch both ends in one round trip.
+        # Lists that serve as queues are accessed at their ends, so fetch both ends in one round trip.
         ends = len(ids) == 1 and pages.misses <= _PATIENT_MISSES
         wanted = [*ids, *_neighbours(pages, ids)]
         while wanted and pages.fetched_bytes <= 2 * COLLECTION_READ_BYTES_MAX:

@@ -24,7 +24,7 @@ from quorate.node.pages.messages import PagesOffer
 from quorate.node.pages.page_set import PageSet
 
 _OFFER_TIMEOUT_MS: Final = PAGES_KEPT_MS // 2
-"""An offer must end well before the pages that are being copied can be collected."""
+"""A replica's fetch of offered pages must end well before garbage collection can remove them here."""
 
 
 class TreeBuilder:

@@ -1,7 +1,7 @@
 """Stores the logged pages that are still needed, and removes their log entries (`node.pages.page_log`).
 
-A round seals the entries of every log, notes the trees that the node holds, and waits for `PAGES_KEPT_MS`. Trees that
-are used during the wait are noted too. Then it stores the logged pages of these trees, and removes the sealed entries.
+A round *seals* the current entries of every log, which marks them for removal, and waits for `PAGES_KEPT_MS`. Then it
+stores the logged pages of all trees that were in use at any time during the wait, and removes the sealed entries.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ _NO_WAIT = dict.fromkeys(QUANTILES, 0.0)
 def links_of(measured: Measured, peers: Sequence[int]) -> dict[int, Link]:
     """The latencies to each of `peers`. A peer with few measurements gets those of all peers together.
 
-    There must be measured writes. With too few reads, the links have no read latencies.
+    `measured` must include writes. With too few reads, the links have no read latencies.
     """
     writes = _draws(measured.writes, peers)
     reads = (
@@ -69,7 +69,7 @@ def configurations(trials: Trials, r: int, w: int) -> list[dict[str, Any]]:
 
 
 def resolution(trials: Trials, measurements: int) -> float:
-    """The smallest share of stale reads that this many trials and measurements can detect."""
+    """The smallest share of stale reads that this many simulated trials and measurements can detect."""
     return round(RULE_OF_THREE / max(1, min(trials.done, measurements)), 6)
 
 
@@ -95,7 +95,7 @@ def _freshness(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
 
 
 def _time_of(lags: Sequence[int], share: float) -> float:
-    """The time within which `share` of the lags have ended, rounded up to the end of its histogram bucket."""
+    """The time by which `share` of the histogram `lags` is reached, rounded up to the end of its bucket."""
     left = share * sum(lags)
     for index, count in enumerate(lags):
         left -= count

@@ -92,7 +92,6 @@ class RoundTrips:
         self.rests[bucket_of(rest_ms)] += 1
 
     def merge(self, other: RoundTrips) -> None:
-        """Add the measurements of `other` to these."""
         self.count += other.count
         self.least_ms = min(self.least_ms, other.least_ms)
         self.ages = list(map(add, self.ages, other.ages))
@@ -105,7 +104,6 @@ class RoundTrips:
 
 
 def joined(parts: Iterable[RoundTrips]) -> RoundTrips:
-    """The measurements of all `parts` together."""
     whole = RoundTrips()
     for round_trips in parts:
         whole.merge(round_trips)

@@ -1,4 +1,4 @@
-"""Answers requests for staleness figures, by running trials on this node's measurements.
+"""Answers requests for staleness figures, by running Monte Carlo `trials` on this node's measured latencies.
 
 One computation runs at a time, in slices of about a millisecond, and its result is reused for `STALENESS_KEPT_MS`. The
 time of the coordinator's own write is in no reply, so it is measured here with a few waits for the commit queue.
@@ -96,7 +96,6 @@ class Staleness:
             if reason:
                 measured = self._peers.latencies.measured(now_ms, ())
                 return Admin({**self._head(bucket, view, measured), "ready": False, "reason": reason})
-            # The computation has taken time.
             now_ms = self._ports.clock.monotonic_ms()
         found = self._kept[kind]
         trials = found.trials
@@ -152,7 +151,7 @@ class Staleness:
         return ""
 
     def _groups(self, view: BucketView) -> list[tuple[int, ...]]:
-        """A sample of the sets of other replicas, from partitions that this node coordinates all around the ring."""
+        """A sample of the sets of other replicas, spread evenly over the partitions that this node coordinates."""
         own = [placement.other_read_replicas for placement in view.placements if placement.coordinates]
         if not own:
             return []

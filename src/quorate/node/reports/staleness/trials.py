@@ -28,7 +28,7 @@ class Link(msgspec.Struct, frozen=True):
     write_away: Draw
     write_back: Draw
     read_away: Draw | None = None
-    """None if no reads were measured. Reads are then assumed to arrive immediately, when they see the least."""
+    """None if no reads were measured. Reads are then assumed to arrive immediately, which is the worst case."""
     read_back: Draw | None = None
 
 
@@ -73,8 +73,7 @@ class Trials:
     """Runs the trials for one kind of bucket, for all R and W together."""
 
     def __init__(self, commit: Draw, groups: Sequence[Sequence[Link]], random: Callable[[], float]) -> None:
-        """`commit` draws the time of a local write. Trials cycle through `groups`, equally large sets of other
-        replicas."""
+        """`commit` draws the time of a local write. Trials cycle through `groups`, equal-sized sets of replicas."""
         self.others = len(groups[0])
         assert all(len(group) == self.others for group in groups)
         self.replicas = n = self.others + 1
