@@ -10,7 +10,7 @@ local sub, byte, char, concat, remove = string.sub, string.byte, string.char, ta
 local floor, min, max, modf, setmetatable = math.floor, math.min, math.max, math.modf, setmetatable
 
 -- The most work that one call of C may need.
-local STEPS_MAX, MATCHED_BYTES_MAX, COMPARED_BYTES_MAX = 1e7, 5e7, 5e8
+local STEPS_MAX, MATCHED_BYTES_MAX, COMPARED_BYTES_MAX = 5e5, 4e6, 5e8
 local REPLACED_BYTES_MAX, PATTERN_BYTES_MAX = 1048576, 1000
 local LONG = 4096  -- A call with more bytes or steps than this checks the time first.
 local CAPTURES_MAX = 32
@@ -29,7 +29,7 @@ local function is_quick(text, pattern)
   local _, options = gsub(bare, "%?", "")
   local steps = (#text + 1) ^ (anchored and loops or loops + 1) * 3 ^ options
   if steps > LONG then check_time() end
-  return (loops + options == 0 or steps <= STEPS_MAX) and (steps + #text) * #pattern <= COMPARED_BYTES_MAX
+  return (loops + options == 0 or steps <= STEPS_MAX) and (steps + #text) * #pattern <= MATCHED_BYTES_MAX
 end
 
 -- The matcher in Lua.
@@ -184,7 +184,7 @@ local function captured(text, first, last, ...)
 end
 
 local function find_in_windows(text, wanted, from)
-  local window = max(1, floor(MATCHED_BYTES_MAX / #wanted))
+  local window = max(1, floor(COMPARED_BYTES_MAX / 10 / #wanted))
   for at = from, #text - #wanted + 1, window do
     check_time()
     local first, last = find(sub(text, at, at + window + #wanted - 2), wanted, 1, true)
@@ -280,7 +280,7 @@ string.gsub = function(text, pattern, by, most)
   if not are_valid(text, pattern, most) or not (kind == "string" or kind == "table" or kind == "function") then
     return gsub(text, pattern, by, most)
   end
-  local expands = kind == "string" and #text * #by > STEPS_MAX and find(by, "%", 1, true)
+  local expands = kind == "string" and #text * #by > MATCHED_BYTES_MAX and find(by, "%", 1, true)
   if expands or #text > REPLACED_BYTES_MAX or not is_quick(text, pattern) then
     return replace_all(text, pattern, by, tonumber(most) or #text + 1)
   end
