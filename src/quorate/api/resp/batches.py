@@ -20,6 +20,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, encoded, execute, handler_of
 from quorate.api.resp.command import BLOCKING, WRITE, Command
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.options import sort_clauses
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.pipeline import NO_KEYS
 from quorate.api.resp.pops import until_known
@@ -36,9 +37,10 @@ from quorate.dynamo.versions.record import Context
 
 EXEC: Final = b"EXEC"
 _COMMANDS_PER_STEP: Final = 1_024
+_ARGUMENTS_PER_STEP: Final = 8_192
 _IN_THE_MIDDLE: Final = (
     "nothing was done: '{}' cannot be part of a transaction, and cannot be moved out of this one. That holds for KV "
-    "commands, commands on all keys, and commands that also name a key of an always-writable bucket. "
+    "commands, commands on all keys, and commands that also use a key of an always-writable bucket. "
     "Send it before MULTI or after EXEC"
 )
 _TOO_MANY_REPLIES: Final = (
@@ -56,6 +58,8 @@ class _Use(NamedTuple):
     takes_part: bool
     blocks: bool = False
     """True for a blocking command. It must run in a transaction, where it does not wait."""
+    reads_any: bool = False
+    """True for a SORT with patterns, which may read any key besides `keys`."""
 
 
 class _Plan(NamedTuple):
@@ -78,11 +82,13 @@ class _Uses:
     def add(self, use: _Use) -> None:
         for key in [None] if use.keys is None else use.keys:
             self._written[key] = use.writes or self._written.get(key, False)
+        if use.reads_any:
+            self._written.setdefault(None, False)
         self._writes = self._writes or use.writes
 
     def depend_on(self, use: _Use) -> bool:
         """True if the order between these commands and `use` matters."""
-        if use.keys is None:
+        if use.keys is None or use.reads_any:
             return self._writes or (use.writes and bool(self._written))
         return any(key in self._written and (use.writes or self._written[key]) for key in [*use.keys, None])
 
@@ -102,7 +108,7 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
     if not connection.store.serves:
         connection.reply(replies.failure(NOT_SERVING))
         return
-    if len(commands) <= _COMMANDS_PER_STEP:
+    if len(commands) <= _COMMANDS_PER_STEP and sum(map(len, commands)) <= _ARGUMENTS_PER_STEP:
         _start(commands, finished(_plan(connection, commands, watched)), watched, connection)
         return
 
@@ -156,21 +162,30 @@ def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided
     shared: dict[tuple[object, ...], _Use] = {}
     known: set[bytes] = set()
     transactional: set[bytes] = set()
+    names_left = _ARGUMENTS_PER_STEP
     for place, arguments in enumerate(commands):
         if _ends_step(place):
             yield
         command = table.get(arguments[0]) or table.get(arguments[0].upper())
         if command is None:
             continue
-        keys = _keys_of(connection, command, arguments)
-        for bucket, _ in keys or ():
-            if bucket not in known:
-                known.add(bucket)
-                if properties(bucket).serialised:
-                    transactional.add(bucket)
-        if use := _use_of(command, keys, transactional):
+        keys: list[Key] = []
+        try:
+            patterns = _patterns_of(connection, arguments) if command.name in ("sort", "sort_ro") else []
+            for name in connection.key_names(command, arguments) + patterns:
+                if not (names_left := names_left - 1):
+                    names_left = _ARGUMENTS_PER_STEP
+                    yield
+                keys.append(key := split_name(name))
+                if key[0] not in known:
+                    known.add(key[0])
+                    if properties(key[0]).serialised:
+                        transactional.add(key[0])
+        except CallerError:
+            continue  # The command fails when it runs.
+        if use := _use_of(command, keys, len(patterns), transactional):
             # Equal uses share one object, because freeing many thousands would stall the event loop.
-            uses[place] = shared.setdefault((use.name, *(keys or ())), use)
+            uses[place] = shared.setdefault((use.name, len(patterns), *keys), use)
     # Other nodes may already have transactions in such a bucket (`require_lasting_kind`).
     is_changing = len(commands) > 1 and any(properties(bucket, True).serialised for bucket in known - transactional)
     return None if is_changing else uses
@@ -192,22 +207,23 @@ def _start(
     connection.run_again(plan.again, plan.again_bytes)
 
 
-def _keys_of(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[Key] | None:
-    """Return the command's keys, or None if a name is invalid. Such a command fails when it runs."""
-    try:
-        return [split_name(name) for name in connection.key_names(command, arguments)]
-    except CallerError:
-        return None
+def _patterns_of(connection: RespConnection, arguments: list[bytes]) -> list[bytes]:
+    """Return the patterns by which a SORT reads other keys, as canonical names."""
+    given = [values[0] for option, values in sort_clauses(arguments) if option in (b"BY", b"GET")]
+    return [connection.present_name(pattern) for pattern in given if b"*" in pattern]
 
 
-def _use_of(command: Command, keys: list[Key] | None, transactional: set[bytes]) -> _Use | None:
+def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set[bytes]) -> _Use | None:
+    """Return how a command uses `conflicts=none` buckets, if it does. `keys` ends with `patterns` patterns of SORT."""
     writes, blocks = "write" in command.flags, BLOCKING in command.flags
     runs_on_copies = command.first_key and command.run is not None
     if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags and not runs_on_copies:
         return _Use(command.name, None, writes, False)
-    if keys is None:
-        return None
     registers = [key for key in keys if key[0] in transactional]
+    if patterns:
+        named = [key for key in keys[:-patterns] if key[0] in transactional]
+        stores = len(keys) - patterns > 1 and keys[1] in named
+        return _Use(command.name, named, stores, len(registers) == len(keys), reads_any=True)
     if command.run is not None and command.group == "scripting" and len(registers) == len(keys):
         return _Use(command.name, keys, writes, True)  # A script may use keys that it does not name.
     if not registers:
@@ -219,7 +235,7 @@ def _transaction_of(uses: dict[int, _Use], watching: bool) -> Divided[_Transacti
     """Select the commands of the transaction. Returns None if no transaction is needed."""
     found, blocks = _Transaction(), False
     for count, (place, use) in enumerate(uses.items()):
-        if _ends_step(count):
+        if _ends_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
             yield
         if use.takes_part:
             blocks = blocks or use.blocks
@@ -238,9 +254,9 @@ def _runs_first(
         return 0
     inside, later, first = set(transaction.places), _Uses(), 0
     for count, place in enumerate(reversed(uses)):
-        if _ends_step(count):
-            yield
         use = uses[place]
+        if _ends_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
+            yield
         if place in inside:
             later.add(use)
         elif watched and use.writes and (use.keys is None or any(key in watched for key in use.keys)):

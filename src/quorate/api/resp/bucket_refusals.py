@@ -13,10 +13,11 @@ from typing import Final
 
 from quorate.api.resp.command import BLOCKING, NOT_IN_TRANSACTIONS, Command
 from quorate.api.resp.options import database_number
-from quorate.api.resp.rights import SOURCES
+from quorate.api.resp.rights import MANY_KEYS, SOURCES, one_per_bucket
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.keys import STREAMS_NEED, Key, require_no_conflicts, require_writable
+from quorate.data.typed import dumps
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.data.types.bitmaps import BITS_NEED
 from quorate.data.types.geo import IN_PLACE_NEEDS
@@ -54,6 +55,8 @@ def check_queued(store: KeyStore, command: Command, arguments: list[bytes], data
         raise CallerError("a transaction cannot change the database; send SELECT before MULTI")
     if not command.first_key or not store.serves:
         return
+    if len(names) > MANY_KEYS:
+        names = one_per_bucket(command, names)
     try:
         keys = [split_name(name) for name in names]
     except CallerError:
@@ -87,6 +90,8 @@ def _need_of(command: Command, arguments: list[bytes], keys: list[Key]) -> tuple
     ):
         return keys[:1], BITS_NEED
     ordered = [_ORDERED_TYPES[one] for one in arguments[3:] if one in _ORDERED_TYPES] if name == "kv.put" else []
+    if name == "restore":
+        ordered = [need for kind, need in _ORDERED_TYPES.items() if dumps.has_type(arguments[3], kind)]
     return (keys, ordered[0]) if ordered else None
 
 

@@ -16,6 +16,7 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import PendingReply
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
+from quorate.base.keyspace import split_name
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
@@ -29,7 +30,7 @@ class Call(Session):
     scanned_min = 0
     """How many keys a page of SCAN should have, whatever its COUNT says."""
     selected: int | None = None
-    """The database that a script has selected, if this command runs for one outside its transaction."""
+    """The database that the script of this command has selected, or None outside scripts."""
 
     def __init__(self, connection: RespConnection) -> None:
         super().__init__(connection.server.database, connection.account)
@@ -52,7 +53,9 @@ class Call(Session):
         return self.connection.open
 
     def key(self, name: bytes) -> Key:
-        return self.connection.key(name)
+        if self.selected is None:
+            return self.connection.key(name)
+        return split_name(self.connection.name_in(self.selected, name))
 
     async def many_keys(self, names: list[bytes]) -> list[Key]:
         """Apply `key` to each name, in steps."""
@@ -167,7 +170,7 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
     """Run a command inside a transaction or script, and return its reply."""
     if command.run is None:
         return replies.error("ERR", f"'{command.name}' is not allowed from scripts")
-    denied = call.connection.denial(command, arguments, call.account)
+    denied = call.connection.denial(command, arguments, call.account, call.selected)
     usage, clock = call.connection.usage_of(command), call.database.clock
     if denied:
         usage.rejected += 1

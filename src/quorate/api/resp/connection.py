@@ -33,6 +33,7 @@ from quorate.base import databases, limits
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
+from quorate.base.ports import Cancellable
 from quorate.data.keys import Key
 from quorate.dynamo.versions.record import Context
 from quorate.net.age import FrameAge
@@ -100,6 +101,7 @@ class RespConnection(Client):
         self._age = FrameAge()  # Estimates the age of commands that carry the client's clock.
         self._parser = RequestParser(value_bytes_max=server.value_bytes_max)
         self._transport: asyncio.Transport | None = None
+        self._abort_timer: Cancellable | None = None  # Set by `kill`.
         self._closing = False
         self._input_ended = False  # The client has half-closed the connection, or this node has aborted it.
         self._timed_out = False  # True once the client is known to have given up waiting.
@@ -127,6 +129,8 @@ class RespConnection(Client):
         self._close_now()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if self._abort_timer is not None:
+            self._abort_timer.cancel()
         self._transport = None
         self._closing = True
         self.pending.clear()
@@ -211,16 +215,25 @@ class RespConnection(Client):
             return databases.PREFIXES[self.database] + name
         return first_release.present_name(name) if self._former_names else name
 
+    def name_in(self, database: int, name: bytes) -> bytes:
+        """Like `present_name`, for a database that a script has selected."""
+        if database:
+            return databases.PREFIXES[database] + name
+        return first_release.present_name(name) if self._former_names else name
+
     def key(self, name: bytes) -> Key:
         """Return the bucket and key that this client calls `name`. Raises `CallerError`."""
         return split_name(self.present_name(name))
 
-    def key_names(self, command: Command, arguments: list[bytes]) -> list[bytes]:
-        """Return the canonical name of each key of a command. Rights, ordering and transactions are based on these."""
-        given = command.keys(arguments)
-        names = [self.present_name(name) for name in given] if self.database or self._former_names else given
+    def key_names(self, command: Command, arguments: list[bytes], selected: int | None = None) -> list[bytes]:
+        """Return the canonical name of each key of a command. Rights, ordering and transactions are based on these.
+
+        `selected` is the database of the script that runs the command, if any.
+        """
+        given, own = command.keys(arguments), self.database if selected is None else selected
+        names = [self.name_in(own, name) for name in given] if own or self._former_names else given
         database = None if command.target_database is None else command.target_database(arguments)
-        if database is not None and database != self.database:
+        if database is not None and database != own:
             names[-1] = databases.PREFIXES[database] + given[-1]
         return names
 
@@ -262,16 +275,18 @@ class RespConnection(Client):
             self.end_subscriptions()
             self.close_after_replies()
 
-    def denial(self, command: Command, arguments: list[bytes], account: Account | None = None) -> bytes:
+    def denial(
+        self, command: Command, arguments: list[bytes], account: Account | None = None, selected: int | None = None
+    ) -> bytes:
         """Return the error reply if `account` (by default the connection's) may not run the command, or else nothing.
 
         A denial is written to the audit log.
         """
-        account = account or self.account
-        if account.everything or is_known_allowed(account, command, arguments, self.database):
+        account, database = account or self.account, self.database if selected is None else selected
+        if account.everything or is_known_allowed(account, command, arguments, database):
             return b""
         try:
-            denied = check_rights(account, command, arguments, self.database, self.key_names(command, arguments))
+            denied = check_rights(account, command, arguments, database, self.key_names(command, arguments, database))
         except CallerError as error:
             return replies.caller_error(error)
         if denied is None:
@@ -465,6 +480,16 @@ class RespConnection(Client):
         self._input_ended = True
         if self._transport is not None:
             self._transport.abort()
+
+    def kill(self) -> None:
+        """Drop all unfinished commands and close. Finished replies may hold popped elements, so the client gets
+        `request_ms` to read them."""
+        self.flush()
+        transport = self._transport
+        self.connection_lost(None)  # Waiting commands must not start before the event loop reports the close.
+        if transport is not None:
+            self._abort_timer = self.server.scheduler.call_later(self.server.timeouts.request_ms, transport.abort)
+            transport.close()
 
     def give_way(self) -> None:
         """Free this client's memory for others. A partly received command or an open MULTI will be refused. A client

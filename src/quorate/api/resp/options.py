@@ -186,3 +186,9 @@ def time_left(limit: TimeLimit, waited_ms: int, age: FrameAge, clock: Clock) -> 
     if limit_ms <= waited_ms:
         raise Overloaded(TOO_LATE)
     return limit_ms - waited_ms
+
+
+def sort_clauses(arguments: list[bytes]) -> list[tuple[bytes, list[bytes]]]:
+    """Return the options of SORT or SORT_RO, each with its values. Raises `CallerError`."""
+    counts = {b"BY": 1, b"GET": 1, b"LIMIT": 2, b"ASC": 0, b"DESC": 0, b"ALPHA": 0}
+    return clauses(arguments, 2, {**counts, b"STORE": 1} if arguments[0].upper() == b"SORT" else counts)

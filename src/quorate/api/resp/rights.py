@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.api.resp.command import Command
+from quorate.api.resp.command import ANY_NUMBER, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options, transact_clauses
 from quorate.api.resp.pipeline import READS
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, bucket_of
@@ -27,6 +27,8 @@ from quorate.data.rights import Need, require
 from quorate.node.users.users import NO_ADMIN, Account
 
 ARGUMENT_BYTES_SHOWN: Final = 128
+MANY_KEYS: Final = 1_024
+"""The checks of a command with more keys use `one_per_bucket`."""
 
 
 Buckets = tuple[Need, list[bytes]]
@@ -154,10 +156,25 @@ def check_rights(
     return None
 
 
+def one_per_bucket(command: Command, names: list[bytes]) -> list[bytes]:
+    """Keep one name for each prefix up to a colon, if the command treats all its keys alike, as DEL and MGET do.
+
+    The prefix decides the bucket, and parsing every name would stall the event loop. Raises `CallerError`.
+    """
+    if command.arguments_max <= ANY_NUMBER:
+        return names
+    by_prefix = {name[: name.find(b":") + 1]: name for name in names}
+    if len(by_prefix) > ANY_NUMBER:
+        raise CallerError(f"these keys are in more than {ANY_NUMBER} buckets; use several commands")
+    return list(by_prefix.values())
+
+
 def _needs(command: Command, arguments: list[bytes], database: int, names: list[bytes]) -> list[Buckets]:
     if database and command.name in _ON_DATABASE:
         return [(_ON_DATABASE[command.name], [databases.BUCKETS[database]])]
     if command.first_key:
+        if len(names) > MANY_KEYS:
+            names = one_per_bucket(command, names)
         buckets = [split_name(name)[0] for name in names]
         if command.kind == READS:
             return [(Need.READ, buckets)]

@@ -38,6 +38,11 @@ async def dump(session: Session, key: Key) -> bytes | None:
     return body + xxh3_64_digest(body)
 
 
+def has_type(payload: bytes, content_type: bytes) -> bool:
+    """True if a payload begins like a dump of this content type. Its checksum is not checked."""
+    return payload.startswith(b"%b%b\n" % (_MAGIC, content_type))
+
+
 def parse(payload: bytes) -> tuple[bytes, bytes]:
     """Return the content type and the value in a payload. Raises `CallerError`."""
     body, checksum = payload[:-_CHECKSUM_BYTES], payload[-_CHECKSUM_BYTES:]

@@ -15,7 +15,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_BYTES_MAX, ELEMENTS_MAX
 from quorate.data import paged_reads, slices
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key
+from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
@@ -41,6 +41,8 @@ class Sort(NamedTuple):
     limit: int = -1
     descending: bool = False
     alphabetical: bool = False
+    in_script: bool = False
+    """A member that leads to an always-writable bucket fails a whole script, but only one command of a MULTI."""
 
 
 async def read(session: Session, key: Key, how: Sort) -> list[bytes | None]:
@@ -122,8 +124,12 @@ async def _values(session: Session, members: list[bytes], patterns: Sequence[byt
         raise CallerError(f"SORT looks up at most {ELEMENTS_MAX} values; use LIMIT, or keep a sorted set")
     places = (_place(session, pattern, member, how) for member in members for pattern in patterns)
     wanted = await slices.collected(session, places, _READ_PER_STEP)
-    if session.workspace is not None and session.workspace.lacks(one[0] for one in wanted if isinstance(one, tuple)):
-        raise Failed(_LACKS_KEYS)
+    if session.workspace is not None:
+        keys = [one[0] for one in wanted if isinstance(one, tuple)]
+        if not how.in_script:
+            require_no_conflicts(session.store, keys, "SORT patterns that do not begin with their bucket need")
+        if session.workspace.lacks(keys):
+            raise Failed(_LACKS_KEYS)
     found: list[bytes | None] = []
     size_bytes = 0
 

@@ -72,3 +72,54 @@ def test_a_read_only_bucket_refuses_a_multi_that_writes_it(client, line, is_refu
     *_, result = client.together(("MULTI",), ("INCR", "carts:n"), tuple(line.split()), ("EXEC",))
     assert str(result).startswith("EXECABORT") == is_refused
     assert client.call("EXISTS", "carts:n") != is_refused
+
+
+@pytest.fixture
+def mixed(client):
+    client.call("KV.BUCKET", "cn", "conflicts=none")
+    client.together(("SADD", "aw:ids", 1), ("RPUSH", "cn:ids", 1), ("MSET", "cn:o:1", "c", "aw:o:1", "a", "o_1", "d"))
+    return client
+
+
+def executed(client, *lines):
+    return client.together(("MULTI",), *[tuple(line.split()) for line in lines], ("EXEC",))[-1]
+
+
+@pytest.mark.parametrize("create", ["RPUSH cn:k x", "XADD cn:k * f v"])
+def test_a_multi_that_restores_an_ordered_type_into_an_always_writable_bucket_is_refused(mixed, create):
+    mixed.call(*create.split())
+    restore = ("RESTORE", "aw:k", 0, mixed.call("DUMP", "cn:k"))
+    assert mixed.together(("MULTI",), ("DEL", "aw:ids"), restore, ("EXEC",))[-1].startswith("EXECABORT")
+    assert mixed.call("EXISTS", "aw:ids") == 1
+
+
+def test_a_sort_outside_the_transaction_keeps_its_order(mixed):
+    sort = "SORT aw:ids BY nosort GET cn:o:*"
+    assert "nothing was done" in executed(mixed, "SET cn:o:1 new", sort, "DEL cn:o:1")
+    assert executed(mixed, sort, "DEL cn:o:1", "DEL cn:o:2") == [[b"c"], 1, 0]
+
+
+def test_a_sort_inside_the_transaction_keeps_its_order_after_a_write_outside(mixed):
+    assert executed(mixed, "MSET cn:o:1 new aw:k v", "SORT cn:ids GET cn:o:*", "DEL cn:k") == [b"OK", [b"new"], 0]
+
+
+@pytest.mark.parametrize(("sort", "value"), [("SORT cn:ids GET aw:o:*", b"a"), ("SORT_RO cn:ids GET o_*", b"d")])
+def test_a_sort_that_reads_an_always_writable_bucket_does_not_fail_the_transaction(mixed, sort, value):
+    assert executed(mixed, "DECRBY aw:n 5", sort, "RPUSH cn:q x", "RPUSH cn:q y") == [-5, [value], 1, 2]
+
+
+def test_a_member_that_leads_to_an_always_writable_bucket_fails_only_its_sort_but_a_whole_script():
+    client = Clients().client()
+    client.call("KV.BUCKET", "aw", "conflicts=siblings", "n=1", "r=1", "w=1")
+    client.call("RPUSH", "ids", "aw:1")
+    debit, refusal, pushed = executed(client, "DECRBY aw:n 5", "SORT ids BY nosort GET *->name", "RPUSH q x")
+    assert (debit, pushed) == (-5, 1) and "conflicts=none" in refusal
+    script = "redis.call('DEL', 'q') return redis.call('SORT', 'ids', 'BY', 'nosort', 'GET', '*->name')"
+    assert "conflicts=none" in client.call("EVAL", script, 0)
+    assert client.call("LLEN", "q") == 1
+
+
+def test_one_key_among_many_refuses_a_multi(client):
+    client.call("KV.BUCKET", "stock", "read_only=true")
+    keys = [f"carts:{number}" for number in range(1_000)]
+    assert executed(client, " ".join(["DEL", *keys, "stock:k", *keys])).startswith("EXECABORT")

@@ -97,3 +97,16 @@ def test_resetstat_restarts_the_counts_of_info():
     client.call("GET", "k")
     info = client.call("INFO", "commandstats", "stats")
     assert b"cmdstat_get:calls=1," in info and b"cmdstat_set" not in info and b"connections_received:0\r" in info
+
+
+def test_a_killed_client_has_a_limited_time_to_read_its_popped_element():
+    clients = Clients()
+    admin, worker = clients.client(), clients.client()
+    admin.call("RPUSH", "q", "job")
+    worker.transport.taken = False
+    worker.send(("LPOP", "q"))
+    admin.replies()
+    assert admin.call("CLIENT", "KILL", "TYPE", "normal") == 1
+    assert worker.transport.closed and not worker.transport.aborted
+    assert worker.replies(clients.servers[1].timeouts.request_ms) == [b"job"]
+    assert worker.transport.aborted

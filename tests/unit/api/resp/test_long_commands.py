@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate.api.resp import blocked, subscriptions
+from quorate.api.resp import batches, blocked, bucket_refusals, rights, subscriptions
 from quorate.api.resp.commands import collections
 from quorate.api.resp.commands.streams import groups as group_commands
 from quorate.base import limits
@@ -18,6 +18,7 @@ from quorate.data.types.streams import groups, stored
 from quorate.data.waiting import Line
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
+from tests.unit.user_examples import PASSWORD, user
 
 KEYS = [f"k{number}" for number in range(1_000)]
 WIDE = [b"%03d" % number * 3_000 for number in range(300)]
@@ -244,3 +245,15 @@ def test_only_whole_words_count_as_the_branches_of_a_script(word: str) -> None:
     client = Clients().client()
     assert client.call("EVAL", "return 1 --" + f" x{word} {word}x _{word} ({word})" * 8_000, 0) == 1
     assert "at most 8000" in client.call("EVAL", "return 1 or 2 --" + f" {word}" * 8_000, 0)
+
+
+def test_the_checks_and_the_plan_of_a_multi_parse_few_names_between_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    clients = Clients()
+    clients.servers[1].logins.renew({"ann": user(write=("carts",))})
+    client, keys = clients.client(), [f"carts:{number}" for number in range(12_000)]
+    client.call("AUTH", "ann", PASSWORD)
+    assert client.call("DEL", *keys[:2_000], "stock:k", *keys[:9]).startswith("NOPERM")
+    counts = [calls_between_pauses(monkeypatch, module, "split_name") for module in (rights, bucket_refusals, batches)]
+    *_, refusal = client.together(("MULTI",), ("DEL", *keys), ("DEL", "carts:k"), ("EXEC",))
+    assert "at most" in refusal
+    assert max(map(max, counts)) < 10_000

@@ -282,3 +282,13 @@ def test_only_its_user_or_an_admin_can_kill_a_script(monkeypatch: pytest.MonkeyP
     for thread in [thread for thread in threading.enumerate() if thread.name == "script"]:
         thread.join(10)
         assert not thread.is_alive()
+
+
+def test_the_commands_of_a_long_script_can_pause_after_select() -> None:
+    client = Clients().client()
+    script = COUNT + "redis.call('SELECT', 1) redis.pcall('SADD', 's', unpack(ARGV)) redis.call('COPY', 's', 't') "
+    script += "local all = redis.pcall('SORT', 't') return all.err or #all"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sandbox, "SCRIPT_COMMANDS_MS_MAX", 0)
+        assert answer(client, "EVAL", script, 1, "n", *range(4_200)) == 4_200
+    assert client.together(("EXISTS", "t"), ("SELECT", 1), ("SCARD", "t")) == [0, b"OK", 4_200]

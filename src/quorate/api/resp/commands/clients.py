@@ -136,9 +136,7 @@ def _kill(connection: RespConnection, options: list[bytes]) -> int:
         if other is connection:
             connection.server.scheduler.call_soon(connection.close_after_replies)
         else:
-            other.flush()  # A finished reply may hold a popped element.
-            other.abort()
-            other.connection_lost(None)  # Its waiting commands must not start before the event loop reports this.
+            other.kill()
     return len(found)
 
 

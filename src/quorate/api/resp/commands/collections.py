@@ -11,6 +11,7 @@ from quorate.api.resp.call import Call, DataCommand
 from quorate.api.resp.options import INTEGER_MAX, SCAN_OPTIONS, counted_keys, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.base.errors import CallerError
+from quorate.base.keyspace import canonical_name
 from quorate.base.limits import ELEMENTS_MAX
 from quorate.data.glob import Glob, compile_glob, matches
 from quorate.data.slices import ITEMS_PER_STEP
@@ -92,7 +93,7 @@ def scanning(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) ->
     """SSCAN, HSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n]. `encode` encodes each member's value."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        cursors, subject = call.connection.server.scan_cursors, kind + call.connection.present_name(arguments[1])
+        cursors, subject = call.connection.server.scan_cursors, kind + canonical_name(*call.key(arguments[1]))
         begin = integer(arguments[2], "the cursor", 0, CURSOR_MAX, "invalid cursor")
         after = (await cursors.text_of(call, subject, begin)).encode("latin-1")
         options = parse_options(arguments, 3, _ELEMENT_SCAN)

@@ -8,7 +8,7 @@ from quorate.api.arguments import Convert, content_type, integer, integer_option
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
-from quorate.api.resp.options import INTEGER_MAX, clauses, database_number, flag, integer_amount, parse_options
+from quorate.api.resp.options import INTEGER_MAX, database_number, flag, integer_amount, parse_options, sort_clauses
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data import slices
@@ -19,7 +19,6 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 
 _GROUP: Final = "generic"
 _COPY_OPTIONS: Final[dict[bytes, Convert]] = {b"DB": database_number, b"REPLACE": flag}
-_SORT_OPTIONS: Final = {b"BY": 1, b"GET": 1, b"LIMIT": 2, b"ASC": 0, b"DESC": 0, b"ALPHA": 0}
 _RESTORE_OPTIONS: Final[dict[bytes, Convert]] = {
     b"REPLACE": flag,
     b"ABSTTL": flag,
@@ -55,7 +54,7 @@ async def del_(call: Call, arguments: list[bytes]) -> bytes:
 async def copy(call: Call, arguments: list[bytes]) -> bytes:
     """COPY source destination [DB number] [REPLACE]"""
     options = parse_options(arguments, 3, _COPY_OPTIONS)
-    source, target = map(split_name, call.connection.key_names(_COPY, arguments))
+    source, target = map(split_name, call.connection.key_names(_COPY, arguments, call.selected))
     return replies.integer(await generic.copy(call, source, target, b"REPLACE" in options))
 
 
@@ -76,22 +75,19 @@ async def renamenx(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await generic.rename(call, source, target, overwrite=False))
 
 
-def _parse_sort(arguments: list[bytes], may_store: bool = True) -> list[tuple[bytes, list[bytes]]]:
-    return clauses(arguments, 2, {**_SORT_OPTIONS, b"STORE": 1} if may_store else _SORT_OPTIONS)
-
-
 def _target_of_sort(arguments: list[bytes]) -> bytes | None:
-    store = dict(_parse_sort(arguments)).get(b"STORE")
+    store = dict(sort_clauses(arguments)).get(b"STORE")
     return None if store is None else store[0]
 
 
 async def sort(call: Call, arguments: list[bytes]) -> bytes:
     """SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]"""
-    given = _parse_sort(arguments, may_store=arguments[0].upper() == b"SORT")
+    given = sort_clauses(arguments)
     options, orders = dict(given), [name for name, _ in given if name in (b"ASC", b"DESC")]
     offset, count = map(integer_amount, options.get(b"LIMIT", [b"0", b"-1"]))
     by, get = options[b"BY"][0] if b"BY" in options else None, [values[0] for name, values in given if name == b"GET"]
-    how = sorting.Sort(call.key, by, get, offset, count, orders[-1:] == [b"DESC"], b"ALPHA" in options)
+    descending, in_script = orders[-1:] == [b"DESC"], call.selected is not None
+    how = sorting.Sort(call.key, by, get, offset, count, descending, b"ALPHA" in options, in_script)
     source = call.key(arguments[1])
     if b"STORE" in options:
         return replies.integer(await sorting.store(call, call.key(options[b"STORE"][0]), source, how))

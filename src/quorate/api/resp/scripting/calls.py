@@ -32,8 +32,7 @@ class ScriptCalls:
         self._call = call
         self._lookahead = lookahead
         self._read_only = read_only
-        self._database = call.connection.database
-        """The selected database. A SELECT in the script lasts only until the script ends."""
+        call.selected = call.connection.database
         self._published_bytes = 0
         self._random_keys = 0
         self._is_killed = False
@@ -44,8 +43,6 @@ class ScriptCalls:
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes:
         """Run a command without a pause, and return its reply."""
         self._call.resp3 = resp3
-        connection = self._call.connection
-        selected, connection.database = connection.database, self._database
         self._call.in_script = True
         try:
             started = self._start(arguments)
@@ -53,15 +50,13 @@ class ScriptCalls:
         except CallerError as error:
             return replies.caller_error(error)
         finally:
-            connection.database, self._call.in_script = selected, False
+            self._call.in_script = False
 
     async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
         """Run a command, which may pause, and return its reply. Raises `CallerError` to stop the script."""
         assert self._call.workspace is not None, "a script is a transaction"
         if self._call.workspace.string_bytes > limits.TRANSACTION_BYTES_MAX:  # SETRANGE and SETBIT make large values.
             raise CallerError(f"a script writes at most {limits.TRANSACTION_BYTES_MAX // MIB} MiB; use several scripts")
-        if self._database != self._call.connection.database:  # A pause would expose the script's SELECT.
-            return self.reply_to(arguments, resp3)
         self._call.resp3 = resp3
         try:
             started = self._start(arguments)
@@ -91,13 +86,13 @@ class ScriptCalls:
             return replies.error("ERR", f"Unknown Redis command called from script: '{replies.shown(name)}'")
         if not command.arguments_min <= len(arguments) <= command.arguments_max:
             return replies.error("ERR", "Wrong number of args calling Redis command from script")
-        denied = call.connection.denial(command, arguments, call.account)  # Check before any key is read.
+        denied = call.connection.denial(command, arguments, call.account, call.selected)  # Before any key is read.
         if denied:
             return denied
         if name in _WITHOUT_KEYS:
             return _without_keys(call, name, arguments)
         if name == b"SELECT":
-            self._database = database_number(arguments[1])
+            call.selected = database_number(arguments[1])
             return replies.OK
         if command.run is not None and not command.first_key:
             return self._read_outside(command.run, arguments)
@@ -107,7 +102,7 @@ class ScriptCalls:
             return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
         if name in _PUBLISHING:
             return self._publish(arguments[1], arguments[2], name == b"SPUBLISH")
-        names = call.connection.key_names(command, arguments)
+        names = call.connection.key_names(command, arguments, call.selected)
         session = self._lookahead.session_for(call, [split_name(one) for one in names])
         return _AGAIN if session is None else execute(session, command, arguments)
 
@@ -119,7 +114,7 @@ class ScriptCalls:
         call, outside = self._call, self._call.fork()
         assert call.workspace is not None
         outside.store, outside.workspace, outside.in_script = call.database.store, None, False
-        outside.selected, outside.scanned_min = self._database, _SCANNED_MIN
+        outside.scanned_min = _SCANNED_MIN
 
         async def read() -> list[bytes]:
             try:
@@ -129,7 +124,7 @@ class ScriptCalls:
 
         is_random = arguments[0].upper() == b"RANDOMKEY"
         self._random_keys += is_random
-        name = (call.account.name, self._database, call.resp3, is_random and self._random_keys, *arguments)
+        name = (call.account.name, call.selected, call.resp3, is_random and self._random_keys, *arguments)
         reply = call.workspace.listing(name, read)
         return _AGAIN if reply is None else reply[0]
 

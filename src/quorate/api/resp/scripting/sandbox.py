@@ -199,7 +199,6 @@ class LuaSandbox:
                 if now - began + request.used_s > LONG_SCRIPT_MS_MAX / 1000:
                     return False, self.LATE, 0
                 if request.arguments:
-                    commands.limit_by(partial(_is_after, now + SCRIPT_COMMANDS_MS_MAX / 1000))
                     reply = await commands.wait_for_reply(request.arguments, request.resp3)
                 if not request.arguments or thread_time() > paused_at + _STEP_S:
                     await commands.pause()
@@ -292,10 +291,6 @@ class LuaSandbox:
             return replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
         finally:
             self._own_end += thread_time() - began
-
-
-def _is_after(moment_s: float) -> bool:
-    return thread_time() > moment_s
 
 
 def _bounded(reply: bytes) -> bytes:
