@@ -149,7 +149,7 @@ TRANSACTION_LOCK_MS: Final = 100
 INTENT_PATIENCE_MS: Final = 400
 """How long a write waits for another client's open transaction before aborting it. A large one gets longer."""
 INTENT_WAIT_MS_MAX: Final = 1_500
-"""The upper bound to which `TURN_LEASE_MS` and `INTENT_PATIENCE_MS` can grow."""
+"""The upper bound to which `TRANSACTION_LOCK_MS` and `INTENT_PATIENCE_MS` can grow."""
 COMMIT_MS_MAX: Final = 30_000
 """A transaction that takes longer to prepare its keys does not commit. It is far shorter than a tombstone's life."""
 COMMIT_RECORD_KEPT_MS: Final = 20_000

@@ -12,6 +12,7 @@ NOT_FOUND = 4
 UNAVAILABLE = 5
 OUTCOME_UNKNOWN = 6
 CONDITION_NOT_MET = 7
+NOT_PRUNED = 8
 INTERRUPTED = 130
 BROKEN_PIPE = 141
 
@@ -24,6 +25,7 @@ MEANINGS = {
     UNAVAILABLE: "Unavailable: nothing was done. For `backup`: some nodes are missing, but no write is.",
     OUTCOME_UNKNOWN: "Outcome unknown: the write may have been done.",
     CONDITION_NOT_MET: "The condition was not met: nothing was written.",
+    NOT_PRUNED: "For `backup`: the backup is good, but --keep has failed.",
     INTERRUPTED: "Interrupted by Ctrl-C.",
     BROKEN_PIPE: "The program that reads the output closed the pipe.",
 }

@@ -7,7 +7,6 @@ import msgspec
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.record import Record
 from quorate.dynamo.versions.values import Values
-from quorate.net.messages import PeerMessage
 from quorate.node.crdt.arrivals import NOTHING_KNOWN, Arrivals
 from quorate.node.crdt.decoded_records import DecodedRecords
 from quorate.node.pages.conflicts import conflict_if_paged
@@ -76,9 +75,6 @@ class NodeValues(Values):
 
     def fetch_pages(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
         return self._pages.fetched(member, key, body)
-
-    def awaits_pages(self, member: int, message: PeerMessage, age_ms: float, key: bytes, body: bytes) -> bool:
-        return self._pages.defers(member, message, age_ms, key, body)
 
     def must_decode(self, body: bytes) -> bool:
         return has_list(siblings_in(body))

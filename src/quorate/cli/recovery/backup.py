@@ -22,7 +22,7 @@ from quorate.cli.common.options import json_option, node_options
 from quorate.cli.common.s3 import PathOrS3, temporary_folder, transfer_bar
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Link
-from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE, NotFound
+from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text, table_of
 from quorate.cli.recovery.transaction_pause import transactions_paused
 from quorate.node.membership.plans.region_changes import buckets_elsewhere
@@ -34,8 +34,6 @@ from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup,
 
 NODES_AT_ONCE: Final = 1_024
 """All nodes are asked concurrently, up to this many, so that their copies are from nearly the same time."""
-NOT_PRUNED: Final = 8
-"""The exit code for a good backup after which `--keep` has failed."""
 
 folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
 

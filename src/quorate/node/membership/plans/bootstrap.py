@@ -45,7 +45,7 @@ class PlanBootstrap:
     """The partitions that this node must still fetch or compare for the current plan."""
 
     def __init__(self, node: NodeContext, on_bootstrapped: Callable[[RingRank], None]) -> None:
-        """`on_filled` is called with the ring that began the plan, once the bootstrap is complete and durable."""
+        """`on_bootstrapped` is called with the ring that began the plan, once the bootstrap is complete and durable."""
         self._ports = node.ports
         self._read_only_mode = node.read_only_mode
         self._view = node.view

@@ -172,26 +172,26 @@ class PageCollector:
             del guards[key]
 
     async def _collect_one(self, key: bytes, guard: Guard, admitted: bool) -> None:
-        with_resets_applied: dict[bytes, bool] = {}
+        marked: dict[bytes, bool] = {}
         """The ids of the pages in use, and whether the sweep has found each."""
         start: bytes | None = page_key(key)
         while start is not None:
             await (admission(self._ports, self._load.background, 1) if admitted else pause(self._ports, _PAUSE_MS))
-            if not await self._mark(key, guard, with_resets_applied):
+            if not await self._mark(key, guard, marked):
                 return
-            start = self._sweep(key, guard, with_resets_applied, start)
-        lost = [page for page, found in with_resets_applied.items() if not found and page not in guard.added]
+            start = self._sweep(key, guard, marked, start)
+        lost = [page for page, found in marked.items() if not found and page not in guard.added]
         if lost:
             await self._restore(key, lost)
 
-    async def _mark(self, key: bytes, guard: Guard, with_resets_applied: dict[bytes, bool]) -> bool:
+    async def _mark(self, key: bytes, guard: Guard, marked: dict[bytes, bool]) -> bool:
         """Mark all trees noted so far. Returns False if one cannot be read, in which case nothing may be removed."""
         opened = 0
         while guard.roots and self._is_on():
             page = guard.roots.popitem()[0]
-            if page in with_resets_applied:
+            if page in marked:
                 continue
-            with_resets_applied[page] = False
+            marked[page] = False
             if page[0] == LEAF:
                 continue
             encoded = self._store.encoded(key, page)
@@ -204,7 +204,7 @@ class PageCollector:
                 await pause(self._ports, _PAUSE_MS)
         return self._is_on()
 
-    def _sweep(self, key: bytes, guard: Guard, with_resets_applied: dict[bytes, bool], start: bytes) -> bytes | None:
+    def _sweep(self, key: bytes, guard: Guard, marked: dict[bytes, bool], start: bytes) -> bytes | None:
         """Remove the unmarked pages in one chunk from `start`. Returns where to continue, or None at the end."""
         self._storage.commits.flush()
         if guard.roots:  # The flush has run callbacks that used another tree, which must be marked first.
@@ -213,10 +213,10 @@ class PageCollector:
         scan = self._ports.engine.scan(Space.DATA, start, prefix_end(page_key(key)))
         for count, (stored_key, encoded) in enumerate(scan, 1):
             page = stored_key[-ID_BYTES:]
-            if page in with_resets_applied and id_of(encoded) != page:
+            if page in marked and id_of(encoded) != page:
                 self._store.discard_damaged(key, page)
-            elif page in with_resets_applied:
-                with_resets_applied[page] = True
+            elif page in marked:
+                marked[page] = True
             elif page not in guard.added:
                 self._store.remove(key, page)
             size_bytes += len(encoded)

@@ -19,7 +19,7 @@ _HOLDERS: Final = range(CONFLICT, CONFLICT - CONFLICT_SCANS_MAX, -1)
 
 
 class ConflictReplies:
-    """Computes these replies. Each may scan a whole collection, so at most `CONTESTS_MAX` run concurrently."""
+    """Computes these replies. Each may scan a whole collection, so at most `CONFLICT_SCANS_MAX` run concurrently."""
 
     def __init__(self, ports: Ports, store: PageStore) -> None:
         self._ports = ports
