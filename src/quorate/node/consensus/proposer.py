@@ -194,7 +194,7 @@ class RegisterOperation:
             self._sides = tuple([(member,) for member in placement.all_replicas])
             others = tuple([member for member in placement.all_replicas if member != node.ports.number])
         if node.read_only_mode.reason:
-            self._fail("unavailable", f"this node is fenced: {node.read_only_mode.reason}")
+            self._fail("unavailable", f"this node is read-only: {node.read_only_mode.reason}")
             return
         try:
             self._held = self._registers.held(key)

@@ -156,7 +156,7 @@ class RingDecisions:
             self._finish(Failure("unknown", "the change was proposed, and many others have been decided since"))
             return
         if self._read_only_mode.reason and not self._view.serves:
-            self._give_up(base, Failure("unavailable", f"this node is fenced: {self._read_only_mode.reason}"))
+            self._give_up(base, Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}"))
             return
         try:
             after = request.change(before)

@@ -251,7 +251,7 @@ class PageTransfer:
         if not isinstance(missing, LongSelection):
             run(self._read(missing.pages, missing.ids), reply)
         elif self._read_only_mode.reason:  # Building a filtered tree (`selections`) writes pages.
-            reply(Failure("unavailable", f"this node is fenced: {self._read_only_mode.reason}"))
+            reply(Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}"))
         else:
             self._store.select(missing, reply)
 

@@ -76,7 +76,7 @@ class _NewTree:
     async def _save(self, roots: list[bytes], is_complete: bool) -> str:
         node, key, holder = self._node, self.pages.key, self.event[0]
         if node.read_only_mode.reason:
-            return f"this node is fenced: {node.read_only_mode.reason}"
+            return f"this node is read-only: {node.read_only_mode.reason}"
         try:
             self._unoffered_bytes += node.storage.pages.save(self.pages, holder, roots)
         except StorageError as error:
