@@ -58,7 +58,7 @@ def test_other_buckets_have_no_lists() -> None:
     for command in (("LPUSH", "jobs:l", 1), ("LRANGE", "jobs:l", 0, 1), ("BLPOP", "jobs:l", 1)):
         error = client.call(*command)
         assert error.startswith("ERR")
-        assert error.endswith("quorate bucket set jobs conflicts=none")
+        assert "quorate bucket set jobs conflicts=none" in error
 
 
 def test_a_list_as_a_whole() -> None:

@@ -24,7 +24,8 @@ def reply(arguments, resp3):
 
 
 @pytest.fixture
-def small_state():
+def small_state(monkeypatch):
+    monkeypatch.setattr(sandbox, "SCRIPT_TIME_MS_MAX", 10_000)  # On a busy machine, time could run out before memory.
     return sandbox.LuaSandbox(512 * KIB)
 
 
