@@ -64,6 +64,7 @@ CONSTANTS: Final = (
     "quorate/node/pages/merge.py",
     "quorate/node/pages/replica/incremental_writes.py",
     "quorate/node/requests.py",
+    "quorate/node/transactions/partial_transactions.py",
     "quorate/node/transactions/protocol.py",
     "quorate/node/transactions/traces.py",
     "quorate/node/users/users.py",

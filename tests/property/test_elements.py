@@ -39,11 +39,11 @@ from quorate.node.crdt.sums import (
 )
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.expiry.strings import change_expiry
-from quorate.node.store import got
 from quorate.node.tombstones.rules import collected
 from quorate.node.versions.algebra import sync, update
 from quorate.node.versions.context_tokens import decode_context, encode_context
 from quorate.node.versions.contexts import context_of
+from quorate.node.versions.results import got
 from quorate.node.versions.write_rules import SUPERSEDED_KEPT_MS, Rules
 from tests.sampling import first_of
 

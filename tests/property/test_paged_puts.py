@@ -32,7 +32,7 @@ from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
 from quorate.node.plain.second_round import told
 from quorate.node.requests import PutRequest
-from quorate.node.store import got
+from quorate.node.versions.results import got
 from quorate.node.versions.write_rules import Rules
 from tests.property.paged_records import FANOUT, replicas, writes
 from tests.sampling import examples

@@ -30,8 +30,8 @@ from quorate.node.pages.page_log import entry_of, pages_in
 from quorate.node.pages.page_set import LEAF, PageSet, Row
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.pages.selections import Selection, selected, selecting
-from quorate.node.store import got
 from quorate.node.versions.algebra import sync
+from quorate.node.versions.results import got
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, Rules
 from tests.property.paged_records import (
     FANOUT,

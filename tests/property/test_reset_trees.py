@@ -25,8 +25,8 @@ from quorate.node.pages.merge import synced
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.pages.reset_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
-from quorate.node.store import got
 from quorate.node.versions.algebra import sync
+from quorate.node.versions.results import got
 from quorate.node.versions.write_rules import Rules
 from tests.property.paged_records import FANOUT, changes_of, precomputed, prepared, replicas, whole_keys, written
 from tests.sampling import examples

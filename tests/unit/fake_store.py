@@ -39,12 +39,12 @@ from quorate.node.store import (
     Remedy,
     RestoredRecord,
     RotationStep,
-    got,
 )
 from quorate.node.transactions.protocol import CommitRequest, CommitResult
 from quorate.node.users.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
 from quorate.node.versions.algebra import live_siblings, update
 from quorate.node.versions.contexts import context_of
+from quorate.node.versions.results import got
 
 ACTOR = (1 << 48) | 1
 PARTITIONS = 64

@@ -37,6 +37,8 @@ BUCKET_SUFFIX_BYTES: Final = 9
 """The size of a stored bucket name's suffix: a zero byte, which no name contains, and the epoch (`stored_bucket`)."""
 _KEY_HASH_MASK: Final = 0xFFFF_FFFF
 _crc: Final = crc_hqx
+_BYTE: Final = [bytes([value]) for value in range(256)]
+"""A look-up in this table is faster than `int.to_bytes`."""
 _hash: Final = xxh3_64_intdigest
 """`Final` aliases, which mypyc-compiled code need not look up on each call."""
 
@@ -125,7 +127,7 @@ def check_tag(bucket: bytes, prefix: bytes) -> int:
 
 def storage_key(partition: int, bucket: bytes, key: bytes) -> bytes:
     """partition (2 bytes, big-endian) ‖ length of bucket (1 byte) ‖ bucket ‖ key."""
-    return b"%b%b%b%b" % (partition.to_bytes(2, "big"), len(bucket).to_bytes(1, "big"), bucket, key)
+    return b"%b%b%b%b%b" % (_BYTE[partition >> 8], _BYTE[partition & 255], _BYTE[len(bucket)], bucket, key)
 
 
 def listed_key(partition: int, bucket: bytes, key: bytes) -> bytes:

@@ -133,7 +133,8 @@ class RequestTable:
         return slot
 
     def close(self, number: int) -> None:
-        self.pending.pop(number, None)
+        if number in self.pending:  # Compiled, this is twice as fast as `pop`.
+            del self.pending[number]
 
     def on_disconnected(self, member: int) -> None:
         failure: Exception | None = None

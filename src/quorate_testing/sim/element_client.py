@@ -19,11 +19,11 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Record
-from quorate.node import store
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, HASH, SET, elements_of_type, values
 from quorate.node.requests import PutRequest
 from quorate.node.store import KeysRequest
+from quorate.node.versions.results import got
 from quorate_testing.sim.history import History, Violation
 from quorate_testing.sim.pages import with_all_elements
 from quorate_testing.sim.random_streams import SeededRng
@@ -222,7 +222,7 @@ def check_elements(
     """Check "elements" of a whole run. `finals`: storage key → what is stored in the end."""
     violations = []
     for key, record in finals.items():
-        result = store.got(record, 0, 0)
+        result = got(record, 0, 0)
         read = ElementReadEntry(key, NEVER_US - 1, NEVER_US, *shown(split_storage_key(key)[2], result))
         # Who removes a member on replicas that have lost it does not know of it: another one brings it back.
         knowing = strict and not history.lost_since(key, 0)

@@ -22,10 +22,11 @@ from quorate.node.crdt import seen
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.plain.get import result_of
 from quorate.node.requests import ForwardPut, PutRequest
-from quorate.node.store import Admin, KeysRequest, MembershipChange, written_context
+from quorate.node.store import Admin, KeysRequest, MembershipChange
 from quorate.node.versions.algebra import sync, update
 from quorate.node.versions.context_tokens import decode_context, encode_context
 from quorate.node.versions.contexts import client_context, context_of, without_unseen_rounds
+from quorate.node.versions.results import written_context
 from quorate.storage.element_types import ObservedReset
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.links import HoldingCluster

@@ -27,7 +27,7 @@ from quorate.node.pages.layout import ELEMENT_BYTES, size_of
 from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
 from quorate.node.pages.page_set import PageSet
 from quorate.node.requests import PutRequest
-from quorate.node.store import got
+from quorate.node.versions.results import got
 
 _READ_PER_STEP: Final = 2_048
 

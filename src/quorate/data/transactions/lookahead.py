@@ -14,7 +14,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Session, size_of
 from quorate.data.transactions.workspace import Workspace
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.node.store import got
+from quorate.node.versions.results import got
 
 S = TypeVar("S", bound=Session)
 

@@ -37,17 +37,10 @@ from quorate.node.pages.long_writes import precomputing
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.requests import PutRequest
-from quorate.node.store import (
-    ExpiryRequest,
-    ExpiryResult,
-    HistoryBounds,
-    KeysPage,
-    KeysRequest,
-    KeyStore,
-    record_of,
-)
+from quorate.node.store import ExpiryRequest, ExpiryResult, HistoryBounds, KeysPage, KeysRequest, KeyStore
 from quorate.node.transactions.protocol import Transactions
 from quorate.node.versions.contexts import context_of
+from quorate.node.versions.results import record_of
 from quorate.node.versions.write_rules import Rules
 
 Lister = Callable[[], Awaitable[list[bytes]]]

@@ -38,6 +38,7 @@ class BatchedGet(Batched):
         self.digest = ABSENT_DIGEST
         self.body = b""
         self.record: Record | None = None
+        self.is_one_string = False
 
     def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
         job = self.job
@@ -48,8 +49,12 @@ class BatchedGet(Batched):
         return ReadReply(number, _ABSENT if status == _OK and not self.body else status, self.digest)
 
     def answer(self, node: NodeContext, now_ms: int) -> None:
-        result = without_unread(node, self.key, self.record, result_of(self.record, self.key, now_ms, False), now_ms)
-        node.load.measures.gets[outcome_of(result)] += 1
+        result = result_of(self.record, self.key, now_ms, False)
+        if self.is_one_string and result.siblings:  # Nothing has expired.
+            node.load.measures.gets["ok"] += 1
+        else:
+            result = without_unread(node, self.key, self.record, result, now_ms)
+            node.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
 
 
@@ -120,7 +125,9 @@ class GetBatches:
         except (StorageError, msgspec.DecodeError):
             return False
         get.digest, get.body, get.record = stored[0], stored[2], record
-        return len(record.siblings) < 2 or not (get.job.bucket.shows_one or attempts_in_doubt(record))
+        count = len(record.siblings)
+        get.is_one_string = count == 1 and not record.elements
+        return count < 2 or not (get.job.bucket.shows_one or attempts_in_doubt(record))
 
     def _has_room(self, batch: GetBatch) -> bool:
         return len(batch.requests) < BATCH_REQUESTS_MAX and batch.version == self._node.view.version

@@ -42,9 +42,9 @@ from quorate.node.requests import Delivery, PutRequest
 from quorate.node.retries.attempts import has_ended, with_needed_retries
 from quorate.node.retries.operations import ENDED, done_before
 from quorate.node.retries.retention import has_long_list
-from quorate.node.store import got
 from quorate.node.versions.algebra import update
 from quorate.node.versions.contexts import context_of
+from quorate.node.versions.results import got
 from quorate.node.versions.write_rules import Rules
 
 Request = GetRequest | PutRequest

@@ -248,6 +248,8 @@ class Majority:
 def is_majority(sides: Sequence[Sequence[int]], members: Collection[int]) -> bool:
     """True if `members` include a majority of each of these sets of replicas."""
     for side in sides:
+        if 2 * len(members) <= len(side):
+            return False
         count = 0
         for number in side:
             if number in members:

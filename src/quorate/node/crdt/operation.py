@@ -59,7 +59,7 @@ from quorate.node.leases.quorum_lease import are_majorities, no_majority_to_take
 from quorate.node.pages.replica.incremental_writes import precompute, select
 from quorate.node.pages.selections import LongSelection
 from quorate.node.plain.put import WITHOUT_CONFLICTS, element_coordinator
-from quorate.node.store import written_context
+from quorate.node.versions.results import written_context
 from quorate.storage.commit_queue import no_waiter
 
 _BROKEN: Final = "an internal error has ended the write; the log has more"

@@ -30,9 +30,9 @@ from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.crdt.messages import EarlyResult, Edit, PartialWrite
 from quorate.node.pages.layout import is_paged
 from quorate.node.plain.put import ExtendedPut, witnesses_for
-from quorate.node.store import written_context
 from quorate.node.tombstones.witnesses import Witnesses
 from quorate.node.versions.losers import without_losers
+from quorate.node.versions.results import written_context
 from quorate.storage.envelope import digest_of
 
 _OK: Final = int(Status.OK)

@@ -28,8 +28,8 @@ from quorate.node.expiry.late_extensions import (
     with_room,
 )
 from quorate.node.pages.layout import hidden_before, is_paged
-from quorate.node.store import put_context
 from quorate.node.versions.contexts import context_of, with_shown
+from quorate.node.versions.results import put_context
 from quorate.node.versions.write_rules import Rules
 from quorate.storage.element_types import Element, Elements, Expiry
 

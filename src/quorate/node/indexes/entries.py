@@ -46,7 +46,7 @@ from quorate.node.indexes.removals import Removals
 from quorate.node.indexes.terms import possible_terms
 from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
-from quorate.node.store import got
+from quorate.node.versions.results import got
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import unpack
 

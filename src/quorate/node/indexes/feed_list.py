@@ -27,7 +27,7 @@ from quorate.dynamo.versions.record import Record, encode_record
 from quorate.node.indexes.builds import Build, new_number
 from quorate.node.indexes.declarations import Index
 from quorate.node.indexes.feed_protocol import FeedEntry, FeedList, Position
-from quorate.node.store import got
+from quorate.node.versions.results import got
 from quorate.storage.documents import load_whole, sealed
 
 RUNS_KEPT: Final = 8

@@ -23,9 +23,9 @@ from quorate.node.indexes.item_keys import PART_END, escaped
 from quorate.node.pages import layout
 from quorate.node.pages.members import Members, PagedMembers
 from quorate.node.pages.page_set import PageSet
-from quorate.node.store import got
 from quorate.node.transactions.intent_types import Pending
 from quorate.node.transactions.intents import if_committed
+from quorate.node.versions.results import got
 
 TEXT_BYTES_MAX: Final = 1_024
 """Longer texts are indexed by their beginning. Queries accept only shorter values, so no result changes."""

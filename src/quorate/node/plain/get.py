@@ -17,9 +17,7 @@ from quorate.node.context import NodeContext
 from quorate.node.crdt.rules import rules_of
 from quorate.node.expiry.unread import context_without_unread
 from quorate.node.retries.late_attempts import question_about
-from quorate.node.store import got
-from quorate.node.versions.algebra import live_siblings
-from quorate.node.versions.contexts import client_context, context_of
+from quorate.node.versions.results import got
 from quorate.storage.element_types import Expiry
 from quorate.storage.envelope import digest_of
 
@@ -27,11 +25,7 @@ from quorate.storage.envelope import digest_of
 def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) -> GetResult:
     """The get result for `record`. In a `conflicts=none` bucket (`serialised`), clients compare contexts, so those omit
     `Context.shown`."""
-    name = key_hash(key)
-    if record is not None and not record.elements:  # Inlines `node.store.got`, which is not compiled.
-        context = context_of(record, name) if serialised else client_context(record, name)
-        return GetResult(context, live_siblings(record, now_ms))
-    return got(record, name, now_ms, not serialised)
+    return got(record, key_hash(key), now_ms, not serialised)
 
 
 def without_unread(node: NodeContext, key: bytes, record: Record | None, result: GetResult, now_ms: int) -> GetResult:

@@ -23,7 +23,7 @@ from quorate.node.context import NodeContext
 from quorate.node.repair.streamer import Chunk, RangeStreamer, partition_range
 from quorate.node.reports.activity import TOP_MAX, LargeKey, text_of
 from quorate.node.reports.key_summary import KeySummary, summary_of
-from quorate.node.store import got
+from quorate.node.versions.results import got
 from quorate.storage.envelope import unpack
 
 CHUNK_PAUSE_MS: Final = 5

@@ -9,7 +9,7 @@ from quorate.dynamo.versions.record import Elements, Record
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.pages.layout import are_paged, paged_in
-from quorate.node.store import got
+from quorate.node.versions.results import got
 
 Outcome = Literal["restored", "tombstones", "deleted_since", "written_since"]
 """The result for one key. `tombstones` means that it was deleted in the backup, or has expired."""

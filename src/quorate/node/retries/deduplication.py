@@ -52,6 +52,8 @@ def has_list(siblings: list[Sibling]) -> bool:
 
 def siblings_in(body: bytes) -> list[Sibling]:
     """The siblings of an encoded record, without decoding its elements. Empty if it is unreadable."""
+    if _has_no_siblings(body):
+        return []
     try:
         return _decode_head(body).siblings
     except msgspec.DecodeError:
@@ -154,3 +156,18 @@ def _naming(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
     if names and is_time(ended[-1]):
         names.append(ended[-1])  # The time of the last retry must stay last (`retention`).
     return replace(sibling, ended=(*ended, *names))
+
+
+def _has_no_siblings(body: bytes) -> bool:
+    """True if an empty list follows the record's clock. Decoding would also have to skip all elements of a collection.
+
+    In msgpack, 0x80 to 0x8F begin a small map, 0xCC to 0xCF an integer of 1 to 8 bytes, and 0x90 is an empty list.
+    """
+    if len(body) < 3 or not 0x80 <= body[1] <= 0x8F:
+        return False
+    at = 2
+    for _ in range(2 * (body[1] - 0x80)):
+        if at >= len(body) or not (body[at] < 0x80 or 0xCC <= body[at] <= 0xCF):
+            return False
+        at += 1 if body[at] < 0x80 else 1 + (1 << (body[at] - 0xCC))
+    return at < len(body) and body[at] == 0x90

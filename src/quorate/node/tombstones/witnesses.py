@@ -7,7 +7,7 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.context import NodeContext
 from quorate.node.crdt.removals import is_removal, overlap
 from quorate.node.requests import PutRequest
-from quorate.node.store import got
+from quorate.node.versions.results import got
 
 
 class Witnesses:

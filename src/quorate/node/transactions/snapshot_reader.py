@@ -26,12 +26,12 @@ from quorate.node.listing.messages import SCAN_PARTITIONS_MAX
 from quorate.node.pages.merge import synced
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet, id_of, page_key, rows_in
-from quorate.node.store import got
 from quorate.node.transactions.intent_types import Intent
 from quorate.node.transactions.intents import has_commit_record, if_committed
 from quorate.node.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows
 from quorate.node.transactions.snapshot_pins import SnapshotPins
 from quorate.node.transactions.snapshots import SNAPSHOT_ROWS_MAX, Entry, Place
+from quorate.node.versions.results import got
 from quorate.storage.envelope import unpack
 
 _READ_MS: Final = 5_000

@@ -13,8 +13,8 @@ from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import has_expired
-from quorate.node.store import got
 from quorate.node.transactions.intent_types import KeyName
+from quorate.node.versions.results import got
 
 
 def read_speculatively(node: NodeContext, name: KeyName) -> GetResult | None:

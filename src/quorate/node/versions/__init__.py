@@ -6,5 +6,5 @@ Read `algebra` first, then `new_versions`. Invariants:
 - A write with a context replaces only what its writer has seen, including other attempts at the same writes.
 - Of several attempts at one write, readers see at most one, and none once a later write has replaced any of them.
 
-Pure modules: `algebra`, `context_tokens`, `contexts`, `losers`, `write_rules`.
+Pure modules: `algebra`, `context_tokens`, `contexts`, `losers`, `results`, `write_rules`.
 """

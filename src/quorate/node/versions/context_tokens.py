@@ -15,8 +15,8 @@ Rejected: keeping contexts on the node, because every node must accept every con
 from __future__ import annotations
 
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -31,6 +31,8 @@ from quorate.node.retries.retention import SHORT_LIST_MAX
 from quorate.node.versions.contexts import without_unread_strings
 from quorate.storage.element_types import PARTIAL, ObservedReset
 
+_fields_of: Final[Callable[[Context], Any]] = msgspec.structs.astuple
+"""Reads all fields at once, which costs compiled code as much as reading two."""
 _VERSION: Final = b"\x01"
 _CHECK_BYTES: Final = 4
 _ROOMY_ENTRIES_MAX: Final = 300
@@ -96,8 +98,8 @@ def decode_context(token: str | bytes) -> Context:
 
 def _encoded(context: Context, resets: Sequence[ObservedReset]) -> bytes:
     """The msgpack of `context` with `resets`. Trailing default fields are omitted, to keep usual tokens short."""
-    shown, operations, since, unread = context.shown, context.operations, context.since, context.unread
-    fields = (context.clock, context.time, context.key_hash, context.ended, resets, shown, operations, since, unread)
+    clock, time, key_hash, ended, _, shown, operations, since, unread = _fields_of(context)
+    fields = (clock, time, key_hash, ended, resets, shown, operations, since, unread)
     count = 9 if since or unread else 7 if operations else 6 if shown is not None else 5 if resets else 4
     return _encode(fields[:count])
 

@@ -53,9 +53,8 @@ def client_context(record: Record, key_hash: int) -> Context:
         return with_shown(context_of(record, key_hash), siblings)
     only = siblings[0]
     shown, operation = None if len(clock) == 1 else (only.actor,), only.operation
-    return Context(
-        clock, only.time, key_hash, without_loser_flag(only).ended, (), shown, (operation,) if operation else ()
-    )
+    ended = only.ended and without_loser_flag(only).ended
+    return Context(clock, only.time, key_hash, ended, (), shown, (operation,) if operation else ())
 
 
 def with_shown(context: Context, siblings: list[Sibling]) -> Context:

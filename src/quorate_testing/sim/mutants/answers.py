@@ -15,8 +15,8 @@ from quorate.dynamo.versions import records
 from quorate.dynamo.versions.records import RecordStore
 from quorate.node.batches.batch_replica import BatchReplica
 from quorate.node.listing import scanner
-from quorate.node.plain import get
 from quorate.node.repair import streamer
+from quorate.node.versions import results
 from quorate.storage.envelope import HEADER_BYTES, digest_of
 from quorate_testing.sim.faults import BIT_FLIP
 from quorate_testing.sim.mutants.patches import Patches
@@ -84,7 +84,7 @@ def expired_values_are_answered(patches: Patches) -> None:
     def live(record: Any, now_ms: int) -> Any:
         return genuine(record, 0)
 
-    genuine = patches.replace(get, "live_siblings", live)
+    genuine = patches.replace(results, "live_siblings", live)
 
 
 @mutant("Listings contain deleted and expired keys.", ("L",))

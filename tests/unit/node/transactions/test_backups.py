@@ -9,9 +9,9 @@ from quorate.base.limits import BACKUP_PAUSE_LEASE_MS
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.restore.merged_records import StoredRecord, merged_records
-from quorate.node.store import got
 from quorate.node.transactions.intents import restored
 from quorate.node.transactions.protocol import APPLY, COMMIT
+from quorate.node.versions.results import got
 from quorate.storage.envelope import unpack
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 

@@ -1,0 +1,94 @@
+"""Turns a record into what clients see: the result of a get, or the context after a write."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from quorate.dynamo.quorum.requests import Collection, GetResult
+from quorate.dynamo.versions.record import Context, Element, Record, Sibling
+from quorate.dynamo.versions.record_types import VersionVector
+from quorate.node.crdt.elements import (
+    COUNTER,
+    EXPIRY,
+    LATEST,
+    OBSERVED_RESET,
+    elements_of_type,
+    latest_time,
+    shown_type,
+    with_counter,
+)
+from quorate.node.crdt.sums import (
+    context_resets_in,
+    effective_resets,
+    register_totals_in,
+    totals_in,
+    without_reset_increments,
+)
+from quorate.node.expiry.key_epochs import key_epoch_of
+from quorate.node.expiry.strings import kind_of
+from quorate.node.pages.layout import hidden_before
+from quorate.node.versions.algebra import live_siblings
+from quorate.node.versions.contexts import client_context, context_after, context_of, with_shown
+from quorate.storage.element_types import Expiry
+
+
+def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
+    """The get result for `record`. `name` is the key's hash. `shows` lists the siblings' actors in the context."""
+    if record is None:
+        return GetResult(Context({}, 0, name), [])
+    if not record.elements:
+        return GetResult(
+            client_context(record, name) if shows else context_of(record, name), live_siblings(record, now_ms)
+        )
+    found = key_epoch_of(record, now_ms)
+    marks = effective_resets(record.elements, found.since)
+    elements = without_reset_increments(found.elements, marks)
+    shown, kind = shown_type(found.siblings, elements), kind_of(found.expiry_ms, found.own)
+    if shown not in (b"", COUNTER):
+        collection = Collection(elements_of_type(elements, shown), found.expiry_ms, latest_time(record.elements), kind)
+        if collection.is_paged:
+            collection = replace(collection, hidden_before=hidden_before(record, now_ms), marks=tuple(marks.values()))
+        return GetResult(context_with_totals(record, name, shows), [], collection)
+    siblings = with_counter(found.siblings, elements)
+    if found.since or siblings is not found.siblings or found.expiry_ms:
+        siblings = [replace(one, kind=kind, expiry_ms=found.expiry_ms) for one in siblings]
+    return GetResult(context_with_totals(record, name, shows), siblings)
+
+
+def context_with_totals(record: Record, name: int, shows: bool) -> Context:
+    """The context of `record`, including the totals of its counter shards (`node.crdt.sums`)."""
+    marks = totals_in(record.elements) if shows else register_totals_in(record.elements)
+    if record.elements and not record.siblings:
+        return Context(record.clock, latest_time(record.elements), name, (), marks, () if shows else None)
+    context = replace(context_of(record, name), marks=marks)
+    return with_shown(context, record.siblings) if shows else context
+
+
+def written_context(record: Record | None, name: int) -> Context:
+    """The context after a counter or collection write. Only a counter's has totals; clients get no other."""
+    if record is None:
+        return context_of(record, name)
+    is_counter = bool(record.elements) and record.elements[-1].name <= COUNTER
+    return context_with_totals(record, name, True) if is_counter else client_context(record, name)
+
+
+def put_context(record: Record, seen: VersionVector, own: Sibling | None, name: int) -> Context:
+    """The context after a put, including the counter resets that the next put must keep (`node.crdt.sums`)."""
+    context = context_after(record, seen, own, name)
+    return replace(context, marks=context_resets_in(record.elements)) if record.elements else context
+
+
+def record_of(found: GetResult) -> Record | None:
+    """Build a record from the result of a get, with the same values and TTL."""
+    clock, collection = found.context.clock, found.collection
+    if collection is None:
+        return Record(clock, found.siblings[-1:]) if found.siblings else None
+    own = found.own_expiry_ms >= 0
+    lifetime = Expiry(collection.hidden_before, collection.expiry_ms, own, bool(collection.hidden_before))
+    names = (LATEST, EXPIRY) if own else (LATEST,)
+    heads = tuple([Element(name, *collection.elements[0].dot, collection.time, lifetime) for name in names])
+    marks = [
+        Element(OBSERVED_RESET + place.to_bytes(4, "big"), *heads[0].dot, collection.time, replace(mark, reset=True))
+        for place, mark in enumerate(collection.marks)
+    ]
+    return Record(clock, [], (heads[0], *marks, *heads[1:]) + collection.elements)  # noqa: RUF005
