@@ -1,7 +1,7 @@
-"""Reads the short texts in requests byte by byte.
+"""Searches and parses the short texts in requests, byte by byte.
 
-Compiled, these loops are several times faster than calls of `bytes.find`, `bytes.partition` and `int`. `i64` makes a
-variable a machine integer there, and is a plain `int` otherwise.
+When mypyc compiles this module, these loops are several times faster than `bytes.find`, `bytes.partition` and `int`.
+`i64` is a machine integer in compiled code, and a plain `int` otherwise.
 """
 
 from __future__ import annotations

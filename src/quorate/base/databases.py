@@ -1,7 +1,7 @@
 """Redis's numbered databases, which SELECT chooses.
 
-Database 0 has all ordinary buckets, and its names are `bucket:key`. Each other database is a single bucket. So
-properties, rights, backups and exports need to know nothing about databases.
+Database 0 holds all ordinary buckets, and a key there is named `bucket:key`. Each other database is stored as one
+bucket. So bucket properties, access rights, backups and exports need no special case for databases.
 """
 
 from __future__ import annotations
@@ -10,6 +10,6 @@ from typing import Final
 
 DATABASES: Final = 16
 BUCKETS: Final = {number: b"redis-db-%d" % number for number in range(1, DATABASES)}
-"""The bucket of each database but 0."""
+"""Maps the numbers 1 to 15 to the buckets that store those databases."""
 PREFIXES: Final = (b"", *[bucket + b":" for bucket in BUCKETS.values()])
-"""For each database, the prefix that turns its names into names of database 0."""
+"""By database number: the prefix that turns a key of that database into its `bucket:key` name in database 0."""

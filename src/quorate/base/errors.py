@@ -23,7 +23,7 @@ class WrongType(CallerError):
 
 
 class Forbidden(CallerError):
-    """The user lacks the right to do this."""
+    """The user lacks the permission for this request."""
 
 
 class ConditionNotMet(QuorateError):
@@ -32,7 +32,7 @@ class ConditionNotMet(QuorateError):
     def __init__(self, message: str, got: Any = None) -> None:
         super().__init__(message)
         self.got = got
-        """What the key held, as a get returns it. Use its `context` for another attempt."""
+        """The key's current value, as a get returns it. Pass its `context` to the next attempt."""
 
 
 class LockNotHeld(QuorateError):
@@ -52,7 +52,7 @@ class Overloaded(Unavailable):
 
 
 class OutcomeUnknown(QuorateError):
-    """A write may or may not have been done: it left for at least one replica and no quorum answered in time."""
+    """A write may or may not have been done: it was sent to at least one replica, but no quorum answered in time."""
 
     __slots__ = ("repeat",)  # A slot keeps the callback out of the instance's dictionary, so the error can be pickled.
 
@@ -73,7 +73,7 @@ class OutcomeUnknown(QuorateError):
 
 
 class SiblingsError(QuorateError):
-    """One value was asked for and the key holds several concurrent ones."""
+    """The caller asked for a single value, but the key holds several concurrent ones."""
 
 
 class PeerError(QuorateError):
@@ -101,7 +101,7 @@ class StartupError(QuorateError):
 
 
 class DamagedStore(StartupError):
-    """The store's files are damaged. `reason` is the cause without advice."""
+    """The store's files are damaged. `reason` states only the cause, whereas the message also advises a next step."""
 
     def __init__(self, message: str, reason: str) -> None:
         super().__init__(message)
@@ -109,7 +109,7 @@ class DamagedStore(StartupError):
 
 
 class NewerFormat(StartupError):
-    """A newer version has written a file or directory. It must not be changed, skipped, or treated as damaged."""
+    """A file or directory was written by a newer Quorate. Do not change it, skip it, or treat it as damaged."""
 
     def __init__(self, path: object, evidence: str) -> None:
         super().__init__(path, evidence)

@@ -1,4 +1,4 @@
-"""The result of a request that failed, as nodes send it to each other and to their front ends."""
+"""Describes a failed request. Nodes send this result to each other, and pass it to the RESP and HTTP servers."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ _CODES: Final = {code.value: code for code in Code}
 
 
 class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
-    """Why a request failed. With the kind `unknown` it may have been done, and with any other it was not.
+    """Why a request failed. If `kind` is `unknown`, the request may have been done; otherwise it was not.
 
-    Only peers see `stale`, which means that the request was sent under an older ring.
+    The kind `stale` means that the sender used an outdated ring. It never reaches clients.
     """
 
     kind: FailureKind
@@ -46,5 +46,5 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
 
     @property
     def code(self) -> Code | None:
-        """The failure's code, if it has one. Branch on this, never on `message`."""
+        """The `Code` that matches `message`, or None. Callers must branch on this, never on the text."""
         return _CODES.get(self.message)

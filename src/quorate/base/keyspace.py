@@ -4,8 +4,9 @@ A RESP name is `bucket:key` if a valid bucket name precedes its first colon. Any
 `:1:alice`, is a key of the default bucket. If a key of the default bucket looks like `bucket:key`, its name has
 `default:` in front.
 
-Invariants:
+Deleting or replacing a bucket gives it a new *epoch*, a number that is appended to the bucket's name in storage.
 
+Invariants:
 - Each (bucket, key) has exactly one name. Redis Cluster clients compute the slot from the name, so an alias such as
   `default:alice` for `alice` would have another slot.
 - The slot is the CRC16 of the name or of its `{tag}`, modulo 16384, as in Redis Cluster. So any Redis Cluster client
@@ -34,17 +35,17 @@ _COLON: Final = 0x3A
 _OPENING_BRACE: Final = 0x7B
 _DELETE: Final = 0x7F
 BUCKET_SUFFIX_BYTES: Final = 9
-"""The size of a stored bucket name's suffix: a zero byte, which no name contains, and the epoch (`stored_bucket`)."""
+"""The size of the suffix that `stored_bucket` appends to a bucket's name: a zero byte, then the 8-byte epoch."""
 _KEY_HASH_MASK: Final = 0xFFFF_FFFF
 _crc: Final = crc_hqx
 _BYTE: Final = [bytes([value]) for value in range(256)]
 """A look-up in this table is faster than `int.to_bytes`."""
 _hash: Final = xxh3_64_intdigest
-"""`Final` aliases, which mypyc-compiled code need not look up on each call."""
+"""mypyc binds `Final` names at compile time, so these aliases save a lookup on each call."""
 
 
 def stored_bucket(name: bytes, bucket_epoch: int) -> bytes:
-    """A bucket's name in storage keys and between nodes. Deleting or replacing a bucket gives it a new *epoch*."""
+    """The bucket's name in storage keys and between nodes: `name`, followed by the epoch unless that is 0."""
     return name + bucket_epoch.to_bytes(BUCKET_SUFFIX_BYTES, "big") if bucket_epoch else name
 
 
@@ -62,7 +63,7 @@ def bucket_epoch_of(stored: bytes) -> int:
 
 
 def bucket_prefixes(partition: int, name: bytes) -> list[bytes]:
-    """The prefixes of a bucket's storage keys in `partition`: without the suffix of `stored_bucket`, and with any."""
+    """Two prefixes that cover a bucket's storage keys in `partition`: one for epoch 0, and one for all later epochs."""
     return [storage_key(partition, name, b""), storage_key(partition, stored_bucket(name, 1), b"")[:-8]]
 
 
@@ -78,7 +79,7 @@ def split_name(name: bytes) -> tuple[bytes, bytes]:
 
 
 def canonical_name(bucket: bytes, key: bytes) -> bytes:
-    """The RESP name of (bucket, key): the inverse of `split_name`. It drops the suffix of `stored_bucket`."""
+    """The RESP name of (bucket, key): the inverse of `split_name`. An epoch at the end of `bucket` is left out."""
     bucket = bucket_name(bucket)
     if bucket != DEFAULT_BUCKET:
         return bucket + b":" + key
@@ -86,7 +87,7 @@ def canonical_name(bucket: bytes, key: bytes) -> bytes:
 
 
 def _names_bucket(name: bytes) -> bool:
-    """True if a valid bucket name precedes a colon, after any number of `default:`."""
+    """True if `name` has the form `bucket:key` once any leading `default:` prefixes are skipped."""
     begin = 0
     while name.startswith(_DEFAULT_PREFIX, begin):
         begin += len(_DEFAULT_PREFIX)
@@ -115,7 +116,7 @@ def slot_of_tag(bucket: bytes, prefix: bytes) -> int | None:
 
 
 def check_tag(bucket: bytes, prefix: bytes) -> int:
-    """The slot of all keys of a bucket that begin with `prefix`. Raises `CallerError` if they have several."""
+    """Like `slot_of_tag`, but raises `CallerError` if `prefix` has no `{tag}`."""
     slot = slot_of_tag(bucket, prefix)
     if slot is None:
         shown = prefix[:32].decode("utf-8", "replace")
@@ -131,12 +132,12 @@ def storage_key(partition: int, bucket: bytes, key: bytes) -> bytes:
 
 
 def listed_key(partition: int, bucket: bytes, key: bytes) -> bytes:
-    """The storage key of a listed key. A listing of all buckets shows storage keys without their partition."""
+    """The storage key of a key from a listing. With `ALL_BUCKETS`, `key` is a storage key that lacks its partition."""
     return partition.to_bytes(2, "big") + key if bucket == ALL_BUCKETS else storage_key(partition, bucket, key)
 
 
 def split_listed_key(bucket: bytes, key: bytes) -> tuple[bytes, bytes]:
-    """(bucket, key) of a key as listings of `bucket` show it."""
+    """(bucket, key) of a key from a listing. With `ALL_BUCKETS`, `key` is a storage key that lacks its partition."""
     return split_storage_key(b"\0\0" + key)[1:] if bucket == ALL_BUCKETS else (bucket, key)
 
 
@@ -152,8 +153,10 @@ def is_storage_key(stored: bytes, partitions: int) -> bool:
 
 
 def key_hash(stored: bytes) -> int:
-    """A non-zero 32-bit hash of a storage key's bucket and key. The higher bits hold the epoch (`stored_bucket`). A
-    context carries it, so that a put with another key's context can be refused."""
+    """Identifies a key inside a context, so that a put with another key's context can be refused.
+
+    The low 32 bits are a non-zero hash of the bucket's name and the key. The bits above hold the bucket's epoch.
+    """
     end = 3 + stored[2] if len(stored) > 2 else 0
     if not 3 + BUCKET_SUFFIX_BYTES < end <= len(stored) or stored[end - BUCKET_SUFFIX_BYTES]:
         return _hash(stored[2:]) & _KEY_HASH_MASK or 1
@@ -183,7 +186,7 @@ def is_bucket_name(name: bytes) -> bool:
     """True if `name` has a valid length, no colon and no control character."""
     if not 1 <= len(name) <= BUCKET_NAME_BYTES_MAX:
         return False
-    for at in range(len(name)):  # Compiled, an index is much faster than an iterator or a set.
+    for at in range(len(name)):  # In compiled code, indexing is much faster than iterating or using a set.
         byte = name[at]
         if byte < _SPACE or byte in (_COLON, _DELETE):
             return False

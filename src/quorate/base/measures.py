@@ -1,10 +1,10 @@
 """Counts the outcomes and latencies of the requests that a node coordinates.
 
-Latency is judged at the 99.9th percentile (SOSP 2007, §2.2), so it is kept in a histogram. Each power of two of
-milliseconds has `STEPS` buckets, which bounds the error at a quarter. An HDR histogram would cost twenty times as much
-in Python, and a sample of recent requests would miss the rare slow ones.
+Latency is judged at the 99.9th percentile (SOSP 2007, §2.2), so it is kept in a histogram. Each doubling of latency is
+split into `STEPS` buckets, which bounds the error at 25%. An HDR histogram would cost twenty times as much in Python,
+and a sample of recent requests would miss the rare slow ones.
 
-Histograms only grow. Recent quantiles are the difference to an earlier copy, computed only on request.
+Histograms are never reset. Recent quantiles are computed on request, by subtracting an earlier copy.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 STEPS: Final = 4
-"""Buckets for each power of two."""
+"""The number of histogram buckets for each doubling of latency."""
 LOWEST_EXPONENT: Final = -5
 HIGHEST_EXPONENT: Final = 16
 LOWEST_MS: Final = 2.0**LOWEST_EXPONENT
@@ -38,7 +38,7 @@ def _bucket_of(latency_ms: float) -> int:
     if scaled < 1.0:
         return 0
     first = 0
-    while first < BUCKETS - 1:  # Compiled, this loop is faster than a call of `frexp`.
+    while first < BUCKETS - 1:  # In compiled code, this loop is faster than `math.frexp`.
         if scaled < 2.0:
             return first + int((scaled - 1.0) * STEPS)
         first, scaled = first + STEPS, scaled / 2
@@ -76,7 +76,7 @@ def quantile_ms(counts: Sequence[int], quantile: float) -> float | None:
 
 
 class RecentLatencies:
-    """A histogram's quantiles over the last one or two `WINDOW_MS`, or since the previous call if that is longer."""
+    """A histogram's quantiles for the last one or two `WINDOW_MS`, or for longer if `describe` is called rarely."""
 
     def __init__(self, histogram: LatencyHistogram, now_ms: float) -> None:
         self._histogram = histogram

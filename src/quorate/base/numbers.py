@@ -1,6 +1,6 @@
-"""Numbers in strings and hashes, as Redis reads and writes them.
+"""Parses, adds and formats the numbers in strings and hash fields, as Redis does.
 
-Fractions are decimal numbers here, so that 0.1 and 0.2 make 0.3, and every replica gets the same sum.
+Fractions use `Decimal` instead of `float`, so that 0.1 + 0.2 is 0.3, and every replica gets the same sum.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _ZERO: Final = 0x30
 
 
 def number_of(text: bytes) -> Number | None:
-    """Parse `text`, or return None. It is an integer only if it is written as Redis writes integers."""
+    """Parse `text`; None if it is no number. The result is an `int` only for plain 64-bit integers (not `+1`)."""
     if (number := decimal_in(text, 0, len(text))) > 0 and text[0] != _ZERO:
         return number
     if len(text) <= 20 and text.removeprefix(b"-").isdigit():

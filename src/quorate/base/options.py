@@ -11,7 +11,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     value_bytes_max: int = limits.VALUE_BYTES_MAX_DEFAULT
     clock_skew_max_ms: int = limits.CLOCK_SKEW_MAX_MS
     clock_check_interval_ms: int = 0
-    """How often the clock is compared with the peers'. 0: never, so the simulator can test unnoticed clock errors."""
+    """How often this node compares its clock with its peers'. 0 disables the check, which the simulator uses."""
     request_timeout_ms: int = limits.REQUEST_TIMEOUT_DEFAULT_MS
     in_flight_requests_max: int = limits.IN_FLIGHT_REQUESTS_MAX
     in_flight_bytes_max: int = limits.IN_FLIGHT_BYTES_MAX
@@ -21,7 +21,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     batch_requests_min: int = 2
     """Gets or puts are sent in batches if one iteration of the event loop has at least this many."""
     page_fanout: int = limits.PAGE_FANOUT
-    """The average number of rows in a page of a large collection; 0: collections are not paged."""
+    """Large collections are stored in a tree of pages, with this many rows per page on average. 0 disables paging."""
     record_cache_bytes: int = 64 * limits.MIB
     disk_free_fraction_min: float = 0.02
     """If less than this fraction of the disk is free, the node stops accepting writes."""
@@ -29,19 +29,19 @@ class NodeOptions(msgspec.Struct, frozen=True):
     """A replica that has not answered after this time counts as slow, and another node is asked."""
     hints_bytes_max: int = limits.HINTS_BYTES_MAX
     hint_home_awaited_ms: int = limits.HINT_REDIRECT_MS
-    """How long a replica may be unreachable before its hints go to the other replicas."""
+    """How long a replica may be unreachable before the hints kept for it go to the key's other replicas instead."""
     bucket_entries_kept: int = 1_000
     """The ring remembers at least this many recently deleted buckets, so that `restore --merge` can leave them out."""
     grace_ms: int = limits.GRACE_DEFAULT_MS
-    """How long tombstones and expired values are kept at least."""
+    """The minimum time for which tombstones and expired values are kept."""
     anti_entropy_interval_ms: int = limits.ANTI_ENTROPY_INTERVAL_MS
-    """How often this node compares with a peer when nothing differs; 0: only when it is told to (`quorate repair`)."""
+    """The pause between anti-entropy exchanges while replicas agree. With 0, only `quorate repair` starts them."""
     transfer_percent: int = limits.TRANSFER_PERCENT_DEFAULT
     """The share of its time that a node gives to bootstrap and restore while it serves clients."""
     sweep_interval_ms: int = 0
     """How often all records are checked for damage and old tombstones. 0 means eight times in `grace_ms`."""
     accept_partial_transactions: bool = False
-    """After a forced removal, hand over even keys that may hold half a transaction (`node.transactions.withheld`)."""
+    """If True, a node removed by `quorate force` hands over all its keys, even those of half-applied transactions."""
     sync_transactions: bool = True
     """Whether multi-key transactions fsync each step, whatever the `durability` of their buckets."""
     collect_quiet_ms: int = limits.COLLECT_QUIET_MS

@@ -1,4 +1,4 @@
-"""Users' text in messages. A terminal must not take it for control sequences, nor a shell for syntax."""
+"""Escapes users' text for messages, so that a terminal sees no control sequences in it, and a shell no syntax."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import re
 import shlex
 from typing import Final
 
-# Control characters but tab and newline, marks that reorder or break lines, and bytes that are not UTF-8.
+# Matches control characters except tab and newline, Unicode marks that reorder or break lines, and non-UTF-8 bytes.
 _UNPRINTABLE: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
 def printable(text: str | bytes) -> str:
-    """`text` with escapes such as `\\x1b` in place of what a terminal would act on. Tabs and newlines stay."""
+    r"""`text` with its control characters replaced by escapes such as `\x1b`. Tabs and newlines stay."""
     return _UNPRINTABLE.sub(lambda found: _escape(ord(found[0])), _decoded(text))
 
 
@@ -21,12 +21,12 @@ def printable_line(text: str | bytes) -> str:
 
 
 def printable_json(text: str) -> str:
-    """The same JSON document, with escapes for the control characters that JSON allows in strings."""
+    """Escape the control characters that may appear raw in the JSON document `text`. Its meaning is unchanged."""
     return _UNPRINTABLE.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def shell_word(word: object) -> str:
-    """`word`, quoted as one argument of a suggested command. Unprintable bytes need the shell's `$'…'`."""
+    """Quote `word` as one shell argument, for a command shown to the user. Unprintable bytes use the `$'…'` syntax."""
     text = _decoded(word) if isinstance(word, bytes) else str(word)
     if printable_line(text) == text:
         return shlex.quote(text)
@@ -35,7 +35,7 @@ def shell_word(word: object) -> str:
 
 
 def operands(*words: object) -> str:
-    """The last arguments of a suggested command, after `--` if one of them looks like an option."""
+    """Quote `words` as the last arguments of a shell command. If one starts with `-`, put `--` before them all."""
     quoted = [shell_word(word) for word in words]
     return " ".join(["--", *quoted] if any(word.lstrip("$'").startswith("-") for word in quoted) else quoted)
 

@@ -66,7 +66,7 @@ class PeerHandler(Protocol):
 
     @property
     def incarnation(self) -> int:
-        """A number that changes whenever this node restarts or gets another store."""
+        """A number that changes whenever this node restarts or its store is replaced."""
         ...
 
     def greet(self, member: int) -> bytes:
@@ -137,8 +137,9 @@ class Transport(Protocol):
     ) -> None:
         """Stay connected to `members`, apart from this node itself, and disconnect all other peers.
 
-        The `departed` are refused as removed, except those in `lingering`, which may still have data to hand over. A
-        peer with a higher number than any known one is admitted once it authenticates, because it brings a newer ring.
+        `departed` lists the removed members. They are refused, unless their number is in `lingering`: those may still
+        have data to hand over. An authenticated peer with a higher number than any known one is admitted, because it
+        must have joined in a ring that this node has not received yet.
         """
         ...
 
@@ -152,14 +153,14 @@ class Space(IntEnum):
 
 
 class Witness(IntEnum):
-    """Whether a reopened store is the latest state or an old copy. The evidence is a note that a reboot erases."""
+    """Whether a reopened store is current or an old copy. The engine compares it with a note that a reboot erases."""
 
     AGREES = 0
     """The store is as the node's last process left it."""
     SILENT = 1
     """Unknown: the machine has rebooted, or the store was moved, copied, or restored on another machine."""
     DISAGREES = 2
-    """The store is an older copy: the node has already run past this state."""
+    """The store is an older copy: the node has run with a later state of it."""
 
 
 class OpenReport(msgspec.Struct, frozen=True):
@@ -172,7 +173,7 @@ class OpenReport(msgspec.Struct, frozen=True):
     may_have_lost_writes: bool
     """True if writes may be missing: the machine crashed, the log was torn, or the store was copied while in use."""
     witness: Witness = Witness.AGREES
-    """Whether the store is its own latest state, or an older copy."""
+    """Whether the store is as the node last left it, or an older copy."""
 
 
 WriteOperation = tuple[Space, bytes, bytes | None]
@@ -183,7 +184,7 @@ class Pin(Protocol):
     """A snapshot of `Space.DATA`. It holds on to memory and files until it is closed."""
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs with start ≤ key < end, in order. Another scan ends this one. May raise `StorageError`."""
+        """Yield the pairs with start ≤ key < end, in order. A new scan ends this one. May raise `StorageError`."""
         ...
 
     def close(self) -> None: ...

@@ -10,7 +10,7 @@ from enum import IntEnum
 
 
 class Cause(IntEnum):
-    """The causes, gravest first. Those from `DISK_FULL` on can end without a restart."""
+    """The causes of read-only mode, most severe first. `DISK_FULL` and those after it can clear without a restart."""
 
     ENDED = 0
     """The node is no longer a member, or another process has its identity."""
@@ -19,22 +19,22 @@ class Cause(IntEnum):
     RESERVE_USED = 3
     """The free space would not suffice for the engine's next flush and compaction."""
     DISK_BEHIND = 4
-    """The engine has too much to flush or compact."""
+    """The storage engine has fallen behind with its flushes or compactions."""
     NEARLY_FULL = 5
-    """The node still accepts writes that add no data (`ReadOnlyMode.no_growth`)."""
+    """The disk is nearly full. The node still accepts writes that add no data, such as deletes."""
 
 
 class ReadOnlyMode:
-    """The causes that currently apply to one node."""
+    """Tracks which causes of read-only mode currently apply to one node."""
 
     def __init__(self) -> None:
         self._reasons: dict[Cause, str] = {}
         self.reason = ""
-        """The message for the gravest cause, or empty if the node accepts writes."""
+        """The message for the most severe cause, or empty if the node accepts writes."""
         self.broken = ""
-        """Like `reason`, but empty if the disk is merely full or behind."""
+        """Like `reason`, but only for the causes that last until a restart: `ENDED` and `DISK_FAILED`."""
         self.no_growth = ""
-        """Why this node coordinates no write that adds data: `reason`, or else that the disk is nearly full."""
+        """Why this node coordinates no writes that add data, or empty. Unlike `reason`, it covers `NEARLY_FULL`."""
 
     def enter(self, cause: Cause, reason: str) -> bool:
         """Add a cause. Returns False if it already applied, and then keeps the first reason."""

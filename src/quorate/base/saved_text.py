@@ -1,10 +1,10 @@
-"""The encodings in which editors and spreadsheets save text."""
+"""Detects and decodes the encodings in which editors and spreadsheets save text files."""
 
 from __future__ import annotations
 
 import re
 
-_MARKS = (  # UTF-32 comes first: its little-endian mark begins with that of UTF-16.
+_MARKS = (  # Byte-order marks. UTF-32 comes first, because its little-endian mark begins with that of UTF-16.
     (b"\xff\xfe\0\0", "utf-32"),
     (b"\0\0\xfe\xff", "utf-32"),
     (b"\xff\xfe", "utf-16"),
@@ -23,5 +23,5 @@ def encoding_of(head: bytes) -> str:
 
 
 def saved_text(data: bytes) -> str:
-    """The text of a small file as an editor shows it, with newlines as line ends. Raises `UnicodeDecodeError`."""
+    """Decode a file's bytes, drop the byte-order mark, and normalise line ends. Raises `UnicodeDecodeError`."""
     return re.sub("\r\n?", "\n", data.decode(encoding_of(data)).lstrip("\ufeff"))

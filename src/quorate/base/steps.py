@@ -3,8 +3,8 @@
 A coroutine awaits only `Wait` objects. Each starts some work, whose callback resumes the coroutine exactly once. This
 adds no scheduling of its own, unlike `asyncio` tasks, which cost a future for each step and are not deterministic.
 
-If the node stops, the coroutine is never resumed. So avoid `finally` around an `await`: the garbage collector would run
-it.
+If the node stops, the coroutine is never resumed. So avoid `finally` around an `await`: Python would run that block at
+an arbitrary time, when it frees the coroutine.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Wait(Generic[T]):
         self.start = start
 
     def __class_getitem__(cls, item: object) -> type:
-        """Skip the generic alias, which would make `Wait[T](…)` ten times as slow as `Wait(…)`."""
+        """Return the class itself. The default, a generic alias, makes `Wait[T](…)` ten times as slow as `Wait(…)`."""
         return cls
 
     def __await__(self) -> Generator[Wait[T], T, T]:
@@ -70,8 +70,8 @@ class _Run:
 
 
 def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], None]) -> None:
-    """Start `coroutine`, and call `done(result)` when it ends. An exception escapes from the callback that resumed it,
-    so the coroutine must handle all expected failures itself."""
+    """Start `coroutine`, and call `done(result)` when it ends. The coroutine must handle all expected failures itself:
+    an exception would surface in whichever callback last resumed it."""
     _Run(coroutine, done).go_on()
 
 
@@ -86,7 +86,7 @@ def finished(work: Divided[T]) -> T:
 
 
 def immediately(coroutine: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine whose steps all end without waiting."""
+    """Run a coroutine that never actually suspends, and return its result."""
     results: list[T] = []
     run(coroutine, results.append)
     assert results, "the coroutine does not wait"

@@ -1,7 +1,8 @@
 """Samples a node's requests, to find the keys that are used most and those that may have become large.
 
-A request that is not sampled costs one decrement. The distance between samples follows the load, so a period has about
-`SAMPLES_WANTED` of them at any rate. It also varies, or a client that repeats a pattern could hide a key.
+A request that is not sampled costs one decrement. The gap between samples adapts to the load, so that each measuring
+period has about `SAMPLES_WANTED` samples. The gap is also randomised, or a key in a repeating pattern of requests might
+never be sampled.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ PERIODS: Final = 12
 KEYS_KEPT: Final = 64
 """How many of a period's hottest keys are kept."""
 KEYS_MAX: Final = 8_192
-"""How many keys are counted in the current period."""
+"""The most distinct keys that are counted in one period."""
 GROWN_MAX: Final = 512
 LARGE_PUT_BYTES: Final = 16_384
 
@@ -31,7 +32,7 @@ class KeyUse:
 
 
 class Traffic:
-    """Call `sample` when `countdown`, which every request decrements, reaches 0."""
+    """Samples requests. Callers decrement `countdown` for each request, and call `sample` when it reaches 0."""
 
     def __init__(self, now_ms: float) -> None:
         self.countdown = 1
@@ -66,7 +67,7 @@ class Traffic:
         self.countdown = 1 + self._random % (2 * self._distance - 1)
 
     def note_write(self, partition: int, bucket: bytes, key: bytes, size_bytes: int, changes_elements: bool) -> None:
-        """Add a large write or a collection's change to `grown`. Half of its room is reserved for large writes."""
+        """Add the key to `grown` if the write is large or changes a collection. Small writes get half its room."""
         is_large = size_bytes >= LARGE_PUT_BYTES
         if (is_large or changes_elements) and len(self.grown) < (2 * GROWN_MAX if is_large else GROWN_MAX):
             self.grown[(partition, bucket, key)] = size_bytes
@@ -84,7 +85,7 @@ class Traffic:
         self._requests = 0
 
     def hottest(self, now_ms: float) -> list[tuple[bytes, bytes, float, float]]:
-        """(bucket, key, reads a second, writes a second) in the kept periods, the hottest first."""
+        """The most used keys of the recent periods, hottest first, as (bucket, key, reads per s, writes per s)."""
         totals: dict[tuple[bytes, bytes], KeyUse] = {}
         periods = [period[1] for period in self._periods]
         periods.append(self._uses)

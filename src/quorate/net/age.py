@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 DRIFT: Final = 0.001
-"""How fast the baseline rises: 1,000 ppm, which covers two oscillators and two NTP corrections."""
+"""How fast the baseline rises, in ms per ms. It allows for the drift and the NTP adjustments of both nodes' clocks."""
 
 
 class FrameAge:

@@ -46,6 +46,6 @@ class Checks:
             raise PeerError("a peer's time is more than a century ahead: set the clock of that node, or of this one")
 
     def member(self, number: int) -> None:
-        """Check a member number, allowing for members of a newer ring than this node has."""
+        """Reject an impossibly high member number. There is a margin, as the sender may know of newer members."""
         if number > self._last_number() + MEMBERS_MAX:
             raise PeerError(f"a peer named member {number}, which this cluster cannot have")

@@ -33,11 +33,11 @@ PING: Final = encode_messages([])
 
 
 class Codec:
-    """Decodes, and estimates the size of, the messages in `modules`: all subclasses of `PeerMessage` with a tag."""
+    """Decodes messages and estimates their size. It accepts every tagged subclass of `PeerMessage` in `modules`."""
 
     def __init__(self, *modules: ModuleType) -> None:
         found: list[Any] = [kind for module in modules for kind in vars(module).values() if _is_message(kind)]
-        # A subclass that keeps the tag of a message adds fields to it, and takes its place.
+        # A subclass with the same tag as its base class extends that message. Tags must be unique, so drop the base.
         replaced = [kind.__base__ for kind in found if _tag_of(kind) == _tag_of(kind.__base__)]
         kinds = [kind for kind in found if kind not in replaced]
         self.union: Any = reduce(or_, kinds)

@@ -19,7 +19,7 @@ _BYTES_MIN: Final = 256
 _WORTH: Final = 0.9
 """A body is sent uncompressed unless it shrinks to this fraction of its size."""
 _PASSED_OVER: Final = 31
-"""After a body that did not shrink, this many more are sent without trying."""
+"""After a body that compresses badly, skip compression for this many bodies, to save processor time."""
 
 
 class Compressor:

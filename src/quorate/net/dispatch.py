@@ -31,16 +31,16 @@ class Dispatch:
         self._screened: dict[type, Handler] = {}
         """The original handlers of the message types that `screen` has wrapped."""
         self.newcomers: dict[int, bool] = {}
-        """The connected peers that are not members in this node's ring (`node.peers.newcomers`)."""
+        """The connected peers that joined the cluster in a ring that this node has not received yet."""
         self.refuses_newcomer: Callable[[int, Any, float], bool] = _refuse_nothing
         """Called with each message from one of `newcomers`. If it returns True, the message is not handled."""
         self.replier = 0
-        """The member that sent the current or most recent reply."""
+        """The number of the member that sent the latest reply."""
         self.reply_age_ms = 0.0
-        """The time that the current reply spent in transit, beyond the minimum (see `net.age`)."""
+        """How much longer the latest reply was in transit than the fastest frame on its connection (`net.age`)."""
 
     def register(self, handlers: Mapping[type, Handler]) -> None:
-        """Set the one handler of each of these message types, and enable the checks that the types declare."""
+        """Set the handler for each message type, and enable the checks that the type declares."""
         assert self._handlers.keys().isdisjoint(handlers)
         self._handlers.update(handlers)
         for kind in handlers:
@@ -56,9 +56,9 @@ class Dispatch:
         self._checks[kind] = check
 
     def screen(self, kinds: Iterable[type], refuses: Callable[[int, Any], bool]) -> None:
-        """Until `unscreen`, drop messages of these `kinds` for which `refuses(member, message)` is true.
+        """Until `unscreen` is called, drop messages of these `kinds` for which `refuses(member, message)` is true.
 
-        This spares their handlers a check on the hot path.
+        The handlers are wrapped only for that time, so the test costs nothing in normal operation.
         """
         self.unscreen()
         for kind in kinds:
@@ -94,7 +94,7 @@ class Dispatch:
 
 
 def ignoring_age(handler: Callable[[int, Any], object]) -> Handler:
-    """Wrap `handler(member, message)` for a message that has no deadline."""
+    """Adapt `handler(member, message)` to the `Handler` signature, by dropping the `age_ms` argument."""
 
     def handle(member: int, message: Any, age_ms: float) -> None:
         handler(member, message)

@@ -16,10 +16,10 @@ SLICE_MAX_MS: Final = 50.0
 
 
 class FairShare:
-    """Handles queued messages in order, in slices.
+    """Handles queued messages in order, in time slices that alternate with the node's other work.
 
-    Each slice handles at least one message, and lasts as long as the other work since the previous slice. On a busy
-    node, the queue therefore gets about half of the time.
+    A slice handles at least one message, and may last as long as the other work took since the previous slice. On a
+    busy node, the queue therefore gets about half of the time.
     """
 
     def __init__(self, ports: Ports) -> None:

@@ -26,9 +26,9 @@ _LENGTH_BYTES: Final = 4
 _TIME_BYTES: Final = _HEADER.size - _LENGTH_BYTES
 HEADER_BYTES: Final = _HEADER.size
 BODY_BYTES_MAX: Final = FRAME_BYTES_MAX - _TIME_BYTES
-"""The size of the largest body. The frame limit also counts the timestamp."""
+"""The size of the largest body: the frame limit, less the timestamp that it also covers."""
 SENT_MS_MAX: Final = 1e15
-"""The largest valid timestamp, about 30,000 years. Comparing with it also rejects infinity and NaN."""
+"""The largest valid timestamp, about 30,000 years. The range check against it also rejects infinity and NaN."""
 
 _VIEW_BYTES_MIN: Final = 8 * 1024
 """Smaller bodies are copied out of their chunk, which is faster than creating a memoryview."""

@@ -72,11 +72,11 @@ class RefusalCode(StrEnum):
     SELF = "connected to itself"
     PROTOCOL = "not the protocol"
     RUNNING = "copy of a running node"
-    """The peer is a copy of a node: a process with its identity started earlier, and is still connected."""
+    """The refused peer is a duplicate: an older process with the same identity is still connected."""
     DISPLACED = "displaced by a later start"
-    """A process with the peer's identity started later, and is still connected."""
+    """The refused peer has been superseded: a newer process with the same identity is connected."""
     STORE = "store refused"
-    """The peer's greeting contradicts what this node knows about the members' stores."""
+    """The peer's greeting contradicts what this node knows of the members' stores (`node.peers.incarnations`)."""
 
 
 _PROVEN: Final = (RefusalCode.REMOVED, RefusalCode.RUNNING, RefusalCode.DISPLACED)
@@ -84,7 +84,7 @@ _PROVEN: Final = (RefusalCode.REMOVED, RefusalCode.RUNNING, RefusalCode.DISPLACE
 
 
 class Credentials(NamedTuple):
-    """The keys that a node proves and accepts. Each tuple has two during a rotation, the newest last."""
+    """The keys with which a node authenticates. During a rotation, a tuple holds the old key, then the new."""
 
     secrets: tuple[bytes, ...]
     """The cluster secrets, used when either side is a candidate."""
@@ -107,13 +107,14 @@ class Identity(msgspec.Struct, frozen=True):
     wire_version_min: int = FEATURE_LEVEL_MIN
     """The feature level (`base.feature_level`) of the node's cluster. Peers that do not support it are refused."""
     incarnation: int = 0
-    """A number that changes when the node restarts or gets another store (`node.peers.incarnations`); 0: no store."""
+    """Changes whenever the node restarts or its store is replaced. It is 0 if the node has no store yet."""
     wall_ms: int = 0
     """The node's wall clock at the start of the handshake, or 0. It is used only to diagnose wrong clocks."""
     admits_lower_levels: bool = False
-    """True to admit a member that supports this feature level although its own ring is below `FEATURE_LEVEL_MIN`.
+    """If True, admit a peer whose ring is below `FEATURE_LEVEL_MIN`, provided that its release supports our level.
 
-    That is safe if the cluster voted to raise its level, and the member only missed that ring; not after a migration.
+    That is safe if the peer merely missed the ring that raised the level. It is not safe if this node reached its level
+    by migrating its data directory.
     """
 
 
@@ -132,7 +133,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 class Proof(msgspec.Struct, array_like=True, frozen=True, tag=2):
     macs: list[bytes]
-    """One HMAC for each key that the dialer accepts."""
+    """One HMAC of the transcript for each of the dialer's keys. There are two during a key rotation."""
     greeting: bytes = b""
 
 
@@ -145,7 +146,7 @@ class Refusal(msgspec.Struct, array_like=True, frozen=True, tag=4):
     code: str
     reason: str
     mac: bytes = b""
-    """Proves that the refusal comes from a member. Empty until the dialer has proved itself."""
+    """An HMAC that authenticates the refusal. It is sent only for the codes in `_PROVEN`, after the dialer's proof."""
 
 
 _HandshakeFrame = Hello | Proof | Welcome | Refusal
@@ -217,7 +218,7 @@ class Handshake:
         self._identity = identity
         self._credentials = credentials
         self._keys: tuple[bytes, ...] = ()
-        """The keys that the two sides may prove. Once the peer has proved one, only that one remains."""
+        """The keys valid in this handshake. After the peer's proof, only the key that the peer used remains."""
         self._members = members
         self._expected = expected
         self._departed = departed
@@ -340,7 +341,7 @@ class Handshake:
             )
 
     def _check_level(self, hello: Hello) -> None:
-        """Refuse a peer whose ring is below `FEATURE_LEVEL_MIN`. A candidate has no ring, so its release counts."""
+        """Refuse a peer whose feature level is too low. A candidate has no ring, so its highest level counts."""
         level = hello.wire_version if hello.number == CANDIDATE else hello.wire_version_min
         if level < FEATURE_LEVEL_MIN and not self._identity.admits_lower_levels:
             raise self._refused(
@@ -364,7 +365,8 @@ class Handshake:
             )
 
     def _check_identity(self, hello: Hello) -> Member:
-        """Return the member that `hello` claims to be, or refuse it. A removed dialer is refused after its proof."""
+        """Return the member that `hello` claims to be, or refuse the peer. A dialer that was removed from the cluster
+        passes for now: `_on_proof` refuses it, when the refusal can carry an HMAC."""
         ours = self._identity
         if hello.id == ours.id:
             raise self._refused(RefusalCode.SELF, f"the address leads back to {ours.name} itself: correct the address")
@@ -448,7 +450,7 @@ class Handshake:
 
     def _refused(self, code: RefusalCode, reason: str) -> HandshakeRefused:
         reason = reason[:REASON_CHARACTERS_MAX]
-        # An HMAC sent to an unauthenticated peer would let it test guesses of the key.
+        # Sign the refusal only if the peer is authenticated. A stranger could use the HMAC to test guesses of the key.
         proves = code in _PROVEN and self._state in (_State.AWAIT_PROOF, _State.DONE)
         mac = self._refusal_mac(self._keys[0], code, reason) if proves else b""
         return HandshakeRefused(code, reason, self._claimed, _encode(Refusal(code, reason, mac)))

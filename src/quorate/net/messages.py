@@ -19,7 +19,7 @@ from quorate.net.checks import Checks
 LIGHT_BYTES: Final = 5 * KIB
 """Upper bound on the encoded size of a message's fixed part: its numbers, one key and the list header."""
 NO_PREVIOUS: Final = -1
-"""A `previous_digest` that matches no record. The digest 0 cannot serve: it means that the record is absent."""
+"""A write carries the digest of the record that it replaces. This value means "not given"; 0 means "no record"."""
 
 assert KEY_BYTES_MAX + BUCKET_NAME_BYTES_MAX + 256 < LIGHT_BYTES
 
@@ -43,15 +43,15 @@ class Status(IntEnum):
     NOT_READY = 7
     """The replica is still bootstrapping or rebuilding its Merkle tree. Ask another replica, or retry later."""
     CONFLICT = 8
-    """The write is stored, but the replica also holds a version that the write should have replaced."""
+    """The write is stored, but the replica holds a version that the coordinator missed and must still overwrite."""
     UNCERTAIN = 9
-    """The write is stored, but the replica is bootstrapping and may lack versions that the write should replace."""
+    """The write is stored, but the replica is still bootstrapping, so it cannot rule out a `CONFLICT`."""
     WANTS_WHOLE = 10
-    """The replica lacks the record that a `PartialWrite` (a delta) applies to, and needs a full `Write`."""
+    """The write was sent as a delta, but the replica lacks the record that it applies to. Send the whole record."""
     OUTBID = 11
     """The replica has promised a higher Paxos ballot for this key (`node.consensus`)."""
     ANSWERED = 12
-    """The write is stored, and the replica that forwarded it has already answered the client (`EarlyResult`)."""
+    """The write is stored. This replica had forwarded the client's request, and has itself replied to the client."""
 
 
 class PeerMessage(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -60,9 +60,9 @@ class PeerMessage(msgspec.Struct, array_like=True, frozen=True, gc=False):
     replies: ClassVar[tuple[type, ...]] = ()
     """The message types that may answer this one, if it is sent with `dynamo.gossip.gather`."""
     is_light: ClassVar[bool] = False
-    """True if the message always fits in `LIGHT_BYTES`, apart from a field named `body`. This saves calling `weigh`."""
+    """True if the message, apart from its `body` field, always fits in `LIGHT_BYTES`. `weigh` is then skipped."""
     checks_key: ClassVar[bool] = False
-    """True if the receiver checks that the field `key` is a valid storage key. Used instead of `check`."""
+    """If True, the receiver checks that the field `key` is a valid storage key, and does not call `check`."""
 
     def weigh(self) -> int:
         """Return an upper bound on the encoded size in bytes, which the transport uses to limit its send queue.

@@ -21,7 +21,7 @@ TICK_MS: Final = 10.0
 STALL_TICKS: Final = 15
 """If the timer skips more ticks than this, the node has stalled."""
 AGED_TICKS: Final = 2
-"""An operation counts as aged after the timer has fired this many times. Most are answered before then."""
+"""`RequestTable.aged` yields the operations that have been open for this many ticks. Most finish sooner."""
 
 
 class Operation(Protocol):
@@ -41,7 +41,7 @@ class Operation(Protocol):
         ...
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        """Return (member, time of the request) for each answer that is outstanding. Called only on aged operations."""
+        """Return (member, time sent) for each unanswered request. It is called only after `AGED_TICKS` have passed."""
         ...
 
     def on_silent(self, member: int) -> None:
@@ -56,8 +56,8 @@ def _nothing(now_ms: float, late_ms: float) -> None:
 class RequestTable:
     """The operations in flight by request id, and their timer wheel.
 
-    `on_stall(now_ms)` is called before any reminder that a stall has delayed. `on_tick(now_ms, late_ms)` is called
-    after the reminders each time the timer fires, with the time by which it was late.
+    If the event loop was blocked for over `STALL_TICKS`, `on_stall(now_ms)` is called before the overdue reminders.
+    `on_tick(now_ms, late_ms)` is called after each tick's reminders; `late_ms` is how late the timer fired.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class RequestTable:
         self._scheduler = scheduler
         self.pending: dict[int, Operation] = {}
         self._wheel: dict[int, list[int]] = {}
-        # Ids start at a random number, so that a reply to an earlier process matches no request of this one.
+        # Start the ids at a random number, so that a late reply from before a restart matches no new request.
         self._next_id = rng.below(1 << 48)
         self._rotation = 0
         self._tick = 0
@@ -109,9 +109,9 @@ class RequestTable:
                 yield operation
 
     def next_rotation(self) -> int:
-        """Return the next value of a counter that spreads reads over replicas.
+        """Return the next value of a counter that callers use to choose replicas round-robin.
 
-        Request ids would not do: a get would advance them by two, and always choose the same one of two replicas.
+        Request ids cannot serve: if each get uses two ids, `id % 2` always chooses the same replica.
         """
         self._rotation += 1
         return self._rotation

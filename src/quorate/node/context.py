@@ -31,11 +31,11 @@ from quorate.node.store import ExpiryRequest
 
 
 class NodeContext:
-    """The parts that all subjects share, and the entry points for requests, which `Router` implements."""
+    """The parts of a node that all features share. The subclass `Router` implements the request methods."""
 
     queues: KeyQueues
     coordinator: Coordinator
-    """The coordinator for whole values in always-writable buckets (`node.plain.path`)."""
+    """Coordinates ordinary gets and puts, as in the Dynamo paper (`node.plain.path`)."""
 
     def __init__(
         self,
@@ -57,12 +57,12 @@ class NodeContext:
         self.storage = storage
         self.bootstrap = bootstrap
         self.parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
-        """The same parts, bundled for the classes in `dynamo/`."""
+        """The constructor's arguments as one object, which is how the classes in `dynamo/` take them."""
         self.write_holds = WriteHolds(ports.clock)
         self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)
         self.late_attempts = LateAttempts(ports, read_only_mode, view, peers, load, storage)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
-        """A hook for the simulator. It gets the key, record and conflict of each `node.plain.second_round`."""
+        """A hook for the simulator, called when a put writes again to replace versions that its coordinator missed."""
 
     def place(self, bucket: BucketView, name: bytes, key: bytes) -> tuple[int, Placement]:
         """The partition of a key, and its replicas."""
@@ -70,10 +70,11 @@ class NodeContext:
         return partition, bucket.placements[partition]
 
     def put_limit_ms(self, request: PutRequest, size_bytes: int, changes: int) -> int:
-        """The client's time limit for a write, or else this node's, which is longer for a large one."""
+        """A write's time limit: the client's if it gave one, or else this node's, extended for large writes."""
         default_ms = self.ports.options.request_timeout_ms
         if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and request.operation:
-            # Other nodes derive the age of a retry from the time that is left, so all must assume the same limit.
+            # Ignore a longer configured limit. Other nodes compute how long this write has waited from its remaining
+            # time, so they must all assume the same limit.
             default_ms = REQUEST_TIMEOUT_DEFAULT_MS
         default_ms += size_bytes // BYTES_PER_MS_MIN
         if changes:
@@ -81,7 +82,7 @@ class NodeContext:
         return min(request.timeout_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
 
     def waited_ms(self, request: PutRequest, left_ms: int) -> int:
-        """How much of the time limit of `request` has passed."""
+        """How long `request` has been running, given that `left_ms` of its time limit remain."""
         return max(0, self.put_limit_ms(request, len(request.value), 0) - left_ms)
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
@@ -92,7 +93,7 @@ class NodeContext:
         raise NotImplementedError
 
     def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
-        """`caught_up` is True if this node has already read the other replicas for the put."""
+        """Coordinate or forward a write. `caught_up` is True if this node has just read the key from other replicas."""
         raise NotImplementedError
 
     def change_expiry(self, request: ExpiryRequest, reply: Callable[[Any], None]) -> None:

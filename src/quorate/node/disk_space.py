@@ -1,8 +1,9 @@
-"""Watches the free disk space, and makes the node read-only before a write fails and blocks all later ones.
+"""Watches the free disk space, and makes the node read-only before the disk fills: a failed write needs a restart.
 
-A disk fills in two stages. Near the *reserve* that the engine needs for its flushes and compactions, the node
-coordinates no write that adds data, but still stores what other coordinators send. So if all disks fill together,
-clients can still delete. Within the reserve, or below a fixed share of the disk, the node stores nothing.
+The *reserve* is the space that the storage engine needs for flushes and compactions. There are two stages:
+1. Close to the reserve, the node coordinates no write that adds data, but still stores what other coordinators send. So
+   clients can still delete, even if all disks fill together.
+2. Within the reserve, or below `disk_free_fraction_min`, the node stores nothing.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from quorate.node.reports.compaction import Room
 CHECK_INTERVAL_MS: Final = 1_000
 RESERVE_CHECK_INTERVAL_MS: Final = 100
 SLACK_BYTES: Final = 64 * MIB
-"""Extra room for the writes that arrive between two checks. On a small disk, it is a sixteenth of the disk instead."""
+"""Extra room for the writes that arrive between two checks. It is capped at a sixteenth of the disk."""
 DELETES_SHARE: Final = 0.01
-"""The share of the disk between the two stages, kept for deletes. Twice `SLACK_BYTES` is added to it."""
+"""Stage 1 begins this fraction of the disk, plus twice `SLACK_BYTES`, before stage 2. That leaves room for deletes."""
 
 log = logging.getLogger("quorate.storage")
 
@@ -65,7 +66,7 @@ class DiskWatch:
         self._on_failed = on_failed
         self._stopped = False
         self.measure_room: Callable[[], Room] | None = None
-        """Measures the disk for an engine that needs a reserve. Set it before the node starts."""
+        """Returns the free space and the reserve; None if the engine needs no reserve. Set it before starting."""
 
     def check(self) -> None:
         """Enter or leave read-only mode according to the free space, and schedule the next check."""

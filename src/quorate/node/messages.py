@@ -1,4 +1,4 @@
-"""The codec for all messages that a full node exchanges. To add a message, define it in one of these modules."""
+"""The codec for all messages between nodes. To add a message, define it in one of the modules listed below."""
 
 from __future__ import annotations
 

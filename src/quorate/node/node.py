@@ -132,7 +132,7 @@ class Node:
         self.bootstrap = bootstrap = Bootstrap(ports, view, peers, storage)
         storage.arrivals.may_lack_writes = bootstrap.may_lack_writes
         self.on_message: Callable[[int, PeerMessage, float], None] = peers.dispatch.deliver
-        """`PeerHandler.on_message`. It is the dispatcher's own method, which saves a call for each message."""
+        """Implements `PeerHandler.on_message`. Binding the dispatcher's method directly saves one call per message."""
         rings.on_message = self.on_message
         self.coordinator = Router(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self.incarnations = Incarnations(self.coordinator, self.on_disk_failed)
@@ -147,7 +147,7 @@ class Node:
         self._make_transactions()
         self._offer_cluster_changes()
         self.connected = peers.connected
-        """True for a member between `on_introduced` and `on_disconnected`."""
+        """`connected(member)` is True from `on_introduced` until `on_disconnected` for that member."""
         self.keys = partial(list_page, self.coordinator, self.scanner)
         self.begin_move = partial(begin_move, self.coordinator)
         self.get: Callable[[GetRequest, GetReply], None] = self.coordinator.get
@@ -250,7 +250,7 @@ class Node:
             self.introductions.begin(member)
 
     def on_introduced(self, member: int) -> None:
-        """Count `member` as connected, now that it and this node have exchanged the state of their stores."""
+        """Mark `member` as connected. Called after the handshake, once both nodes have described their stores."""
         self.peers.on_connected(member)
         self.readiness.on_introduced(member)
         self.ring_service.on_connected()
@@ -335,7 +335,7 @@ class Node:
         return self.ports.number
 
     def reachable(self, member: int) -> bool:
-        """True for a connected peer that is not suspected, and for this node itself while it serves."""
+        """True for a connected peer not suspected to be down, and for this node while it serves and is writable."""
         return self.peers.usable(member) and (member != self.ports.number or self.serves)
 
     def level(self) -> int:
@@ -403,7 +403,7 @@ class Node:
         self.set_user, self.delete_user = ring_service.users.set, ring_service.users.delete
 
     def _make_background_work(self) -> None:
-        """Build the parts that repair replicas, remove tombstones and report on both."""
+        """Build the parts that run in the background: hinted handoff, anti-entropy, tombstone removal and reports."""
         ports, view, peers, load = self.ports, self.view, self.peers, self.load
         rings, storage, bootstrap = self.rings, self.storage, self.bootstrap
         ring_service, introductions = self.ring_service, self.introductions
@@ -447,7 +447,7 @@ class Node:
         self.storage.pages.own_record = self._merged_record
 
     def _merged_record(self, key: bytes) -> Record | None:
-        """The local record to merge a peer's copy with. None under `conflicts=none`, where copies never merge."""
+        """The local record of `key`, for merging with a peer's. None in `conflicts=none` buckets, which never merge."""
         return None if self.view.bucket_of(key).serialised else self.storage.records.previous(key)[0]
 
     def _make_transactions(self) -> None:

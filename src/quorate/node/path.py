@@ -1,4 +1,8 @@
-"""The base class of the three request paths (`node.router`): what they all add to the paper's coordinator."""
+"""The base class of the three coordinators (*paths*) among which `node.router` chooses.
+
+A bucket is either *always writable*, as in the Dynamo paper, or has `conflicts=none`: its writes go through consensus,
+and its keys are called *registers*. An operator can convert a bucket while requests are in flight.
+"""
 
 from __future__ import annotations
 
@@ -38,12 +42,15 @@ def is_for_register(request: PutRequest) -> bool:
     """True if `request` was made for a `conflicts=none` bucket, which may have become always writable since."""
     if request.delivery is not None or request.step is not None:
         return True
-    changes = request.changes  # In an always-writable bucket, a change of the TTL always has this condition.
+    # A TTL change made for an always-writable bucket always has `IF_KEY_PRESENT`. One without it was made for a
+    # register.
+    changes = request.changes
     return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
 
 
 class Path(Coordinator):
-    """A coordinator that also handles read-only buckets, nearly full disks, undelivered pops and regions."""
+    """Extends the paper's coordinator with read-only buckets, nearly full disks, regions, and writes that put back a
+    popped element which no client received."""
 
     def __init__(
         self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
@@ -53,7 +60,8 @@ class Path(Coordinator):
         self.live_buckets: Final = live_buckets
         self._lone_writes: Final = lone_writes
         self._requeuer: Final = requeuer
-        self.restart_get, self.restart_put = node.get, node.put  # The bucket may now need another path.
+        # Restart through the router, because the bucket may have been converted and need another path.
+        self.restart_get, self.restart_put = node.get, node.put
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
         return ExtendedGet(self.node, bucket, placement, key, r, timeout_ms)
@@ -96,10 +104,10 @@ class Path(Coordinator):
         return False
 
     def _on_changes_from_client(self, put: Put) -> None:
-        """A hook for a write of a counter or collection. It runs on the client's node, before any forwarding."""
+        """A hook for writes to a counter or collection. It runs on the client's node, before forwarding."""
 
     def _is_held_up(self, put: Put, request: PutRequest) -> bool:
-        """Delay or refuse a write during a restore, while the disk is behind, or in a read-only bucket."""
+        """Delay or refuse `put` during a restore, while the disk lags, or in a read-only bucket. True if it did so."""
         holds, refusal = self.node.write_holds, None
         if holds.until_ms:
             if not put.is_forwarded and holds.delays(self.restart_put, request, put.reply):
@@ -112,7 +120,7 @@ class Path(Coordinator):
         return refusal is not None
 
     def _refusal_of_kind(self, put: Put, request: PutRequest) -> Failure | None:
-        """Refuse, in an always-writable bucket, a write that needs `conflicts=none`."""
+        """The failure for a write that needs `conflicts=none` but has reached an always-writable bucket; else None."""
         if request.condition and not put.is_forwarded:
             return Failure("caller", needs_serialised(request.bucket))
         if request.condition or is_for_register(request):
@@ -127,8 +135,8 @@ class Path(Coordinator):
         return placement.coordinates or (placement.may_act_as_fallback and not bucket.is_strict(placement))
 
     def _is_read_only_for(self, put: Put) -> bool:
-        """True if this node must refuse `put`. A nearly full one still accepts removals, and writes that finish a
-        transaction, a pop or a move."""
+        """True if the node's read-only mode forbids `put`. With a nearly full disk, the node still accepts removals,
+        and writes that finish a transaction, a pop (LPOP) or a move (RENAME)."""
         mode = self.node.read_only_mode
         if not mode.no_growth:
             return False
@@ -169,6 +177,7 @@ class Path(Coordinator):
         return plan
 
     def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
-        """The local record. While cut off, this node writes only as new actors (`node.buckets.lone_writes`)."""
+        """Read the local record. A node that is cut off may have missed the bucket's deletion, so it writes under actor
+        ids from `first_actor` on, to find those writes later. An older id in the result is replaced by 0."""
         found, first_actor = super().local_record(key, placement, plan), self.node.storage.first_actor
         return (found[0], 0, found[2]) if first_actor and found[1] < first_actor else found

@@ -1,6 +1,8 @@
-"""The replica's side of reads and writes: it stores what coordinators send, and reports versions they had missed.
+"""The replica's side of reads and writes. It stores what coordinators send, and reports the versions that they missed.
 
-It also serves *registers* (keys of `conflicts=none` buckets), and large collections that are stored in *pages*.
+A *register* is a key of a `conflicts=none` bucket, which is written through consensus. A large collection is stored
+outside its record, in *pages*. A node that forwards a client's write is often a replica too. The coordinator then sends
+it the client's reply in advance, as an *early result*, to pass on once it has stored the write.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _READ_ONLY: Final = int(Status.FENCED)
 _WANTS_CONFLICTS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
 _Conflicting = tuple[tuple[int, int], Told | PagedConflict]
-"""A write's coordinator and id, and the versions that the coordinator had missed."""
+"""((the coordinator's number, the request id), the local versions that the write's coordinator had missed)."""
 
 
 class ExtendedReplica(Replica):
@@ -56,7 +58,7 @@ class ExtendedReplica(Replica):
         self._storage = node.storage
         self._contests = ConflictReplies(node.ports, node.storage.pages)
         self._early: dict[int, EarlyResult] = {}
-        """For each coordinator, the client's reply to send once its next write is stored here (`node.crdt.put`)."""
+        """The latest early result from each coordinator, kept until the write that it belongs to arrives."""
         self._on_conflict: CommitCallback = self._report_conflict
 
     def handlers(self) -> dict[type, Handler]:
@@ -71,7 +73,7 @@ class ExtendedReplica(Replica):
     # --- Writes ---
 
     def on_partial_write(self, member: int, message: PartialWrite, age_ms: float) -> None:
-        """Rebuild the whole record from the edits, or ask for it if they do not apply to the local record."""
+        """Handle a write sent as a delta. If it does not apply to the local record, ask for the whole record."""
         key, previous_digest = message.key, message.previous_digest
         stored = self._stored_body(key, previous_digest)
         body = b"" if stored is None else edited(stored, message.edits)
@@ -83,7 +85,7 @@ class ExtendedReplica(Replica):
         self.on_write(member, whole, age_ms, True)
 
     def _stored_body(self, key: bytes, digest: int) -> bytes | None:
-        """The local record, if it is readable and has this digest."""
+        """The encoded local record of `key`, or None if it is absent, unreadable, or has another digest."""
         try:
             stored = self._storage.records.read(key)
         except StorageError:
@@ -95,7 +97,8 @@ class ExtendedReplica(Replica):
             if not self._node.read_only_mode.reason:
                 self._storage.pages.take(message)
         except StorageError:
-            self._node.ports.count("records_not_repaired")  # The record that follows will find its pages missing.
+            # Only count the error. The write that needs these pages follows, and will notice that they are missing.
+            self._node.ports.count("records_not_repaired")
 
     def _merge(
         self, origin: tuple[int, int], key: bytes, body: bytes, flags: int, previous_digest: int, is_checked: bool
@@ -125,7 +128,7 @@ class ExtendedReplica(Replica):
             super()._on_write_error(member, message, age_ms, error)
 
     def _acknowledge_uncertain(self, origin: tuple[int, int], durable: bool) -> None:
-        """Acknowledge a write, but warn that this replica is bootstrapping and may lack versions to replace."""
+        """Acknowledge a write as `UNCERTAIN`: this replica is bootstrapping, so it cannot report missed versions."""
         self._send(origin[0], WriteReply(origin[1], _UNCERTAIN if durable else _READ_ONLY))
 
     def _report_conflict(self, conflicting: _Conflicting, durable: bool, status: int = _CONFLICT) -> None:
@@ -174,8 +177,8 @@ class ExtendedReplica(Replica):
         self._storage.hints.keep(message.replica, message.key, message.body, message.flags, 0, callback, argument)
 
     def _awaits_pages(self, member: int, message: HintedWrite, age_ms: float, record: Record) -> bool:
-        """True if the hint must wait for its collection's pages. Raises `Overloaded` if the collection is too large to
-        copy here; the coordinator then keeps the hint."""
+        """If pages of the hinted collection are missing here, defer the hint until they are fetched, and return True.
+        Raises `Overloaded` if the collection is too large to copy; the coordinator then keeps the hint itself."""
         missing = self._storage.pages.lacking(message.key, message.body)
         if missing is None:
             return False
@@ -208,7 +211,8 @@ class ExtendedReplica(Replica):
         return not (view.has_registers and view.bucket_of(key).serialised and self._storage.registers.doubts(key))
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
-        """Send the record, but wait for a register's running fsync first: the reader counts the reply as a vote."""
+        """Send the record. If it is a register that is being fsynced, wait for that first: the reader treats the reply
+        as a consensus vote, which must survive a power failure."""
         if key in self._storage.registers.syncing:
             self._storage.commits.wait(True, self._on_synced, (member, reply))
         else:

@@ -1,4 +1,7 @@
-"""The put request of a full node: the paper's fields, and those for TTLs, retries, collections and transactions."""
+"""The put request of a full node: the paper's fields, and those for TTLs, retries, collections and transactions.
+
+Buckets with `conflicts=none` order their writes by consensus. A *pop* removes and returns an element, as LPOP does.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +25,11 @@ from quorate.node.transactions.intent_types import Step
 AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
-"""The `age_ms` of a first attempt that is flagged `repeated` anyway, because its retries may follow much later."""
+"""A special `age_ms`: although `repeated` is set, this is the first attempt. Its retries may follow much later."""
 
 
 class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Identifies a forwarded `conflicts=none` write, so that it runs at most once (`node.consensus.completions`)."""
+    """Identifies a write that `member` forwards in a `conflicts=none` bucket, so that it runs once even if resent."""
 
     member: Number
     incarnation: Count
@@ -40,7 +43,7 @@ class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class OriginNode(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Identifies a pop or GETDEL, and the node that its client is connected to (`node.leases.origin_nodes`)."""
+    """Identifies a pop or GETDEL by its client's node: that node's member number and run, and a sequence number."""
 
     member: Number
     incarnation: Count
@@ -48,10 +51,10 @@ class OriginNode(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class PutRequest(PlainPutRequest, frozen=True):
-    """Any write. Peers send it as one array, so the fields of all paths are in one struct."""
+    """A write of any kind. One struct has the fields of all kinds, because it is sent to peers as one flat array."""
 
     repeated: bool = False
-    """True if an earlier attempt with the same `operation` may have been stored."""
+    """True for a retry: an earlier attempt with the same `operation` id may already have been stored."""
     changes: Changes = ()
     """Changes to a counter or collection (`node.crdt.changes`). A put with changes has no `value` and no
     `operation`."""
@@ -61,7 +64,7 @@ class PutRequest(PlainPutRequest, frozen=True):
     """When the value expires, in Unix milliseconds. If it is not 0, it overrides `ttl_ms`."""
 
     def resolve_expiry(self, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
-        """The `Sibling.kind` and `Sibling.expiry_ms` of the new value."""
+        """Return (kind, expiry in Unix ms or 0) for the new value. The kind records how its TTL was chosen."""
         if self.expiry_ms:
             return VALUE, self.expiry_ms
         ttl_ms = self.ttl_ms
@@ -72,25 +75,25 @@ class PutRequest(PlainPutRequest, frozen=True):
         return BY_BUCKET, (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
 
     age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
-    """For a `repeated` put, how long before this attempt the first one was sent."""
+    """For a retry, the time between the first attempt and this one."""
     delivery: Delivery | None = None
     """Set by the node that forwards a write in a `conflicts=none` bucket."""
     step: Step | None = None
     """Set if the put is a step of a transaction (`node.transactions.protocol`)."""
     keeps_expiry: bool = False
-    """True if the value keeps the TTL that was read with `context`, including concurrent changes of that TTL
-    (`node.expiry.kept_expiry`)."""
+    """True to keep the key's TTL, as SET KEEPTTL does. Concurrent changes of that TTL apply to the new value too."""
     origin_node: OriginNode | None = None
-    """For a pop or GETDEL, the client's node. It must receive the data before the removal is stored."""
+    """For a pop or GETDEL, the node that the client is connected to. The coordinator sends that node the data before
+    storing the removal, so that a crash cannot lose the data."""
     is_requeue: bool = False
-    """True if the put returns items that a pop could not deliver. The client's node then creates their versions itself,
-    so that a failure of another node cannot lose them."""
+    """True if the put restores popped items that never reached their client. The client's node coordinates such a put
+    itself, so that a failure of another node cannot lose the items."""
     lock_token: Count = 0
-    """The token of a key's lock (`node.leases.move_locks`). The write is refused if that lock has expired."""
+    """Set if the writer has locked the key for a move, such as RENAME. The put is refused if the lock has expired."""
 
 
 class ForwardPut(ForwardPlainPut, frozen=True, tag=6):
-    """Takes the place of `ForwardPlainPut` between full nodes."""
+    """A put that is forwarded to its coordinator. It extends `ForwardPlainPut` to carry the full `PutRequest`."""
 
     request: PutRequest
 

@@ -1,4 +1,6 @@
-"""The entry point for every get, put and change of a TTL, from clients or peers. It chooses one of three paths.
+"""The entry point for every get, put and change of a TTL, from clients or peers. It chooses one of three *paths*.
+
+A bucket is either always writable, as in the Dynamo paper, or has `conflicts=none` and orders writes by consensus.
 
 | path | serves | module |
 |---|---|---|
@@ -9,8 +11,8 @@
 Each path extends the paper's coordinator, `dynamo.quorum.coordinator`. A change of a TTL becomes a put under
 `conflicts=none`, and otherwise runs in `node.expiry.operation`.
 
-Deleting or replacing a bucket starts a new *bucket epoch*, whose keys are stored under another name. If the cluster has
-any, the router first directs the request to the bucket's live epoch (`node.buckets.live_buckets`).
+Deleting or replacing a bucket starts a new *bucket epoch*, whose keys are stored under another name. So the router
+first rewrites the request to use the name of the bucket's current epoch (`node.buckets.live_buckets`).
 """
 
 from __future__ import annotations
@@ -75,7 +77,8 @@ class Router(NodeContext):
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
         traffic = self.load.traffic
-        if not remaining_ms:  # Only the node that a client has asked counts the request.
+        # Skip forwarded requests: the client's node has already counted them for the hot-key report.
+        if not remaining_ms:
             traffic.countdown -= 1
             if traffic.countdown <= 0:
                 traffic.sample(request.bucket, request.key, False)
@@ -127,7 +130,7 @@ class Router(NodeContext):
         return (self.consensus if bucket.serialised else self._plain).new_get(bucket, placement, key, r, timeout_ms)
 
     def _serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
-        """Serve a key's queued requests. The path is chosen again, because `conflicts` may have changed since."""
+        """Serve a key's queued requests. Choose the path anew, as the bucket's `conflicts` may have changed since."""
         if self.view.bucket_of(key).serialised:
             self.consensus.serve_queued(key, requests, done)
         else:

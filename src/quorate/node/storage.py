@@ -89,7 +89,7 @@ class NodeStorage(Storage):
         return bucket.synced or (bucket.serialised and self.registers.syncs_copy(body))
 
     def note_deduplication_entries(self, key: bytes, new: Record) -> None:
-        """Store which retried writes `new` replaces (`node.retries.deduplication`). Call it before writing `new`."""
+        """Before writing `new`, record the ids of the writes that it overwrites, so that late retries are ignored."""
         if has_list(new.siblings):
             try:
                 old = self.records.previous(key)[0]

@@ -1,7 +1,10 @@
 """What a node offers to `data/` and `api/`: `KeyStore` for data, and `ClusterAdmin` for operators.
 
 A result comes through a callback, exactly once, on the event loop's thread, possibly before the call returns. So a
-request needs no future and no task.
+request needs no future and no task. "Fails with `caller`" means a reply with a `Failure` of that kind.
+
+Buckets with `conflicts=none` order their writes by consensus. A bucket's *epoch* is one generation of its contents:
+deleting or replacing the bucket starts a new one. A counter is stored as *shards*, one for each node that adds to it.
 """
 
 from __future__ import annotations
@@ -44,13 +47,13 @@ class ExpiryRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The new expiry in Unix milliseconds, or 0 for never."""
     timeout_ms: WaitMs = 0
     strings_only: bool = False
-    """If True, a collection keeps its TTL, and is returned in the result."""
+    """If True and the key holds a collection, leave its TTL unchanged, and return the collection in the result."""
     conditions: Small = ALWAYS
-    """Conditions on the current TTL (`node.crdt.changes`). They need a `conflicts=none` bucket."""
+    """Conditions on the current TTL, like NX or GT in Redis's EXPIRE. They need a `conflicts=none` bucket."""
 
 
 class ExpiryResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The values whose TTL W replicas have changed, with their previous TTL. It is empty if the key was not found."""
+    """The result of a TTL change: the affected values, each with its previous TTL. Empty if the key was not found."""
 
     siblings: list[Sibling]
     collection: Collection | None = None
@@ -64,31 +67,32 @@ OTHER_SEGMENT: Final = Code.OTHER_SEGMENT.value
 
 
 class KeysRequest(msgspec.Struct, frozen=True):
-    """List keys that begin with `prefix`. If it contains a `{tag}`, they are all in one partition, and in order."""
+    """A request to list the keys that begin with `prefix`. They are sorted only if the prefix contains a Redis Cluster
+    `{tag}`, which puts them all in one partition."""
 
     bucket: bytes
-    """With `ALL_BUCKETS` there is no prefix, and the page has RESP names instead of keys."""
+    """`ALL_BUCKETS` lists every bucket. `prefix` must then be empty, and keys are returned as `bucket:key` names."""
     prefix: bytes = b""
     limit: int = 100
     cursor: str = ""
     """The cursor of the previous page, or empty for the first page."""
     timeout_ms: int = 0
     start: bytes = b""
-    """With a tag, list only the keys whose part after the prefix is at least this."""
+    """If `prefix` has a `{tag}`, list only the keys from `prefix + start` on."""
     stop: bytes = b""
-    """With a tag, list only the keys whose part after the prefix is less than this. Empty means no end."""
+    """If `prefix` has a `{tag}`, list only the keys below `prefix + stop`. Empty means no upper bound."""
     reverse: bool = False
     """True to list the keys in descending order."""
     values: bool = False
     """True to read the keys' values too."""
     segment: tuple[int, int] = (0, 1)
-    """(i, n): list only part i of n disjoint parts, each made of whole partitions. For prefixes without a tag."""
+    """(i, n): split the partitions into n groups, and list only group i. It applies to prefixes without a `{tag}`."""
     after: bytes = b""
-    """If there is no cursor, begin after this key. It must have a tag, but need not exist."""
+    """Without a `cursor`, begin after this key. The key must contain a `{tag}`, but need not exist."""
     among: tuple[bytes, ...] = ()
-    """With `ALL_BUCKETS`, list only these buckets (`name*` is a prefix). Other buckets' replicas may be down."""
+    """With `ALL_BUCKETS`, list only these buckets; `name*` matches a prefix. Only their replicas must be reachable."""
     deleted: bool = False
-    """In a `conflicts=none` bucket and without `values`, also list deleted keys whose tombstones still exist."""
+    """True to also list deleted keys that still have a tombstone. Only for `conflicts=none`, and without `values`."""
 
 
 class KeysPage(msgspec.Struct, frozen=True):
@@ -104,15 +108,15 @@ MembershipChangeKind = Literal["join", "leave", "replace", "weight", "relocate",
 
 
 class Remedy(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What to do if removing lost members could leave transactions half-applied. By default, it is refused."""
+    """What to do if removing lost members could leave transactions half-applied. The default refuses the removal."""
 
     delete_buckets: tuple[str, ...] = ()
-    """Delete all keys of these buckets in the same step."""
+    """Delete all keys of these buckets together with the removal of the members."""
     accept_partial_transactions: bool = False
-    """Keep the keys as they are."""
+    """True to keep the keys, even if they hold only part of a transaction."""
 
     def bucket_names(self) -> list[bytes]:
-        """Raises `CallerError`."""
+        """The names in `delete_buckets` as bytes, without duplicates. Raises `CallerError` if one is invalid."""
         names = [name.encode(errors="backslashreplace") for name in dict.fromkeys(self.delete_buckets)]
         for name in names:
             check_bucket_name(name)
@@ -123,23 +127,24 @@ NO_REMEDY: Final = Remedy()
 
 
 class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A change of membership that an operator requests. Nodes are given by name or id, and all workers of a host by
-    their common prefix (`node.membership.workers`)."""
+    """A change of membership that an operator requests. A node is given by its name or id. The common prefix of the
+    worker processes' names on one host selects them all."""
 
     kind: MembershipChangeKind
     node: str = ""
-    """The candidate that joins, or the member that leaves, is replaced, or gets another weight, host or zone."""
+    """The node that joins, leaves, is replaced, or gets a new weight, host or zone."""
     region: str | None = None
-    """For `join` and `leave`, all nodes of this region instead of `node`. For `rename`, the old name."""
+    """For `join` and `leave`, a region whose nodes all join or leave. For `rename`, the region's old name."""
     by: str = ""
-    """For `replace`, the candidate that takes the member's place. For `rename`, the new name."""
+    """For `replace`, the waiting node that takes the member's place. For `rename`, the region's new name."""
     weight: int = 0
     """For `weight`, the new weight."""
     host: str = ""
     zone: str = ""
-    """For `relocate`, the new host and zone. An empty one stays as it is."""
+    """For `relocate`, the new `host` and `zone`. Leave either empty to keep its current value."""
     stopped: bool = False
-    """For `leave` and `replace`: the member is lost, and data that only it holds is given up. Refused if it answers."""
+    """For `leave` and `replace`: declare the member lost, and give up any data that only it holds. The change is
+    refused if the member still answers."""
     even_if_running: bool = False
     """With `stopped`, continue even if the member answers."""
     remedy: Remedy = NO_REMEDY
@@ -161,7 +166,7 @@ RotationStep = Literal["status", "begin", "finish", "finish now"]
 
 
 BucketEpochStep = Literal["stage", "swap", "cancel", "rollback", "prune"]
-"""See `ClusterAdmin.change_bucket_epoch`."""
+"""A step in replacing a bucket's contents atomically. `ClusterAdmin.change_bucket_epoch` describes each."""
 
 
 class Admin(msgspec.Struct, frozen=True):
@@ -175,13 +180,13 @@ RestoredRecord = tuple[bytes, bytes, bytes]
 
 
 class MovedCopy(Protocol):
-    """The target key of a move such as RENAME, which other regions must store before the source is removed."""
+    """The new key that a move, such as RENAME, writes. Other regions must store it before the old key is removed."""
 
     w: int
-    """How many replicas, not fallbacks, must acknowledge the copy. It is 0 in a `conflicts=none` bucket."""
+    """How many replicas must acknowledge the new key, not counting fallbacks. It is 0 in a `conflicts=none` bucket."""
 
     def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
-        """Store the copy in those regions; call again after a failure. A `timeout_ms` of 0 is the default."""
+        """Store the new key in the other regions. After a failure, call again. `timeout_ms=0` selects the default."""
         ...
 
 
@@ -191,9 +196,9 @@ class HistoryBounds(NamedTuple):
     grace_ms: int
     """A delete older than this may be undetectable, because its tombstone may have been purged."""
     skew_ms: int
-    """The time of a write may be wrong by this much."""
+    """The most by which a write's timestamp may be wrong, because of clock skew."""
     reaches_all_regions: bool
-    """False if an unreachable region may have further writes."""
+    """False if a region is unreachable, so that it may hold writes which the read did not see."""
 
 
 class KeyStore(Protocol):
@@ -208,7 +213,7 @@ class KeyStore(Protocol):
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None: ...
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
-        """The pages of a large collection that this node stores (`node.pages`)."""
+        """This node's local pages of the key. A large collection is stored outside its record, in a tree of pages."""
         ...
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
@@ -216,12 +221,12 @@ class KeyStore(Protocol):
         ...
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
-        """Call this before a move writes its target. Returns None if no other region needs the copy, and a failure if
-        one that does is unreachable."""
+        """Prepare to move `source` to `target`, as in RENAME. Returns a `MovedCopy` if other regions must store the
+        target before the source is removed, a `Failure` if such a region is unreachable, and otherwise None."""
         ...
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
-        """The limits that `data.typed.typed_puts` needs to decide whether a retried write has taken effect."""
+        """How far a read of this key can be trusted to show whether a retried write has already taken effect."""
         ...
 
     def transactions(self) -> Transactions:
@@ -229,16 +234,17 @@ class KeyStore(Protocol):
         ...
 
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
-        """A bucket's properties; an empty name gives the defaults. `after`: once the running change has ended."""
+        """A bucket's properties, or the defaults for an empty name. While the properties are being changed, `after`
+        selects the new ones."""
         ...
 
     @property
     def serves(self) -> bool:
-        """False until this node has the cluster's ring. Its buckets' properties may be wrong until then."""
+        """False until this node has received the cluster's ring. Before that, `bucket_properties` may be wrong."""
         ...
 
     def count(self, event: str) -> None:
-        """Increment the metric `event` for a front end, such as when GET resolves a conflict automatically."""
+        """Increment the metric `event`. The RESP and HTTP servers use this, for example when GET resolves siblings."""
         ...
 
 
@@ -254,52 +260,55 @@ class ClusterAdmin(Protocol):
         ...
 
     def staleness(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with a `StalenessDocument`: the measured chance that a read sees a write acknowledged some time before.
-        An empty `bucket` selects the default properties."""
+        """Reply with a `StalenessDocument`: the estimated chance that a read sees a write, by the time since that write
+        was acknowledged. An empty `bucket` selects the default properties."""
         ...
 
     def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        """Start or join one pass of anti-entropy from this node to all others, over `bucket` or, if it is empty, over
-        everything. Replies immediately, like `repair_status`."""
+        """Start anti-entropy between this node and all others, unless such a pass is already running. It covers
+        `bucket`, or all buckets if that is empty. Replies immediately, like `repair_status`."""
         ...
 
     def repair_status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with the progress of the latest pass."""
+        """Reply with the progress of the latest anti-entropy pass that `repair` started."""
         ...
 
     def buckets(self) -> dict[bytes, BucketProperties]:
-        """Buckets whose properties were set."""
+        """The properties of each bucket that was configured explicitly, by name."""
         ...
 
     def begin_restore(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
-        """Prepare this node for a restore. `known_epoch` is the backup's highest actor epoch (`dynamo.versions.actor`).
-        The reply's `empty` says whether this node has no keys in `bucket`, or none at all if that name is empty."""
+        """Prepare this node for a restore. The reply's `empty` is True if the node has no keys in `bucket` (b"": any).
+
+        `known_epoch` marks the newest actor id in the backup's version vectors (`dynamo.versions.actor`). New writes
+        must use later ids, or restored records could appear to supersede them.
+        """
         ...
 
     def restore(
         self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
     ) -> None:
-        """Merge these records into their replicas, and reply when W have each. Repeating it is harmless.
+        """Merge `records` from a backup into their replicas, and reply when W replicas have each. It is idempotent.
 
-        The document counts the keys by outcome (`node.restore.restored_keys`). Unless the buckets were empty, pass the
-        records' `source` (`node.restore.merged_backups`).
+        The reply counts the keys by outcome. `source` describes the backup, and is needed when restoring into buckets
+        that already hold keys (`node.restore.merged_backups`).
         """
         ...
 
     def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
-        """Refuse writes to `bucket`, or to all buckets if it is empty, for this long. A duration of 0 ends the hold."""
+        """Refuse writes to `bucket` for `duration_ms`; 0 allows them again. An empty name selects all buckets."""
         ...
 
     def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
         """Change a bucket's properties, or the cluster's defaults if the name is empty.
 
-        Replies when all reachable members use the change, or sooner if data has to move first. The reply has `bucket`,
-        all current properties and, while the change is under way, `becomes`: {n, r, w}.
+        Replies when all reachable members use the change. If the change has to move data, it replies without waiting,
+        and `becomes` in the reply has the future n, r and w. The reply also has `bucket` and all current properties.
         """
         ...
 
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
-        """A page of the buckets that hold keys, with estimates of their sizes."""
+        """Reply with one page of the list of non-empty buckets, and their estimated sizes."""
         ...
 
     def count_keys(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
@@ -307,12 +316,13 @@ class ClusterAdmin(Protocol):
         ...
 
     def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None]) -> None:
-        """`delete_buckets` for clients. It needs every member, so that no later write is lost. Data that is staged or
-        kept for a rollback stays. Only a failure with `unknown` may have deleted anything."""
+        """Delete all keys of these buckets, for FLUSHDB and FLUSHALL. Unlike `delete_buckets`, it needs every member to
+        be reachable, and it deletes only the current epoch. After a failure, nothing was deleted unless the failure's
+        kind is `unknown`."""
         ...
 
     def bucket_epoch(self, bucket: bytes) -> int:
-        """The id under which the bucket's keys are stored. It changes when the bucket is deleted or replaced."""
+        """The id of the bucket's current epoch, under which its keys are stored."""
         ...
 
     def delete_buckets(
@@ -322,10 +332,12 @@ class ClusterAdmin(Protocol):
         if_live: int | None = None,
         force: bool = False,
     ) -> None:
-        """Delete all keys of these buckets, or of `ALL_BUCKETS`, in one majority decision. Properties stay.
+        """Delete all keys of these buckets, or of `ALL_BUCKETS`, by one majority vote. The buckets keep their
+        properties.
 
-        Read-only buckets are kept. Fails with `caller` if one is named, or if `bucket_epoch` is not `if_live`. Without
-        `force`, fails with `unavailable` if the unreachable members could acknowledge a write.
+        `ALL_BUCKETS` skips read-only buckets. Fails with `caller` if `buckets` names a read-only one, or if `if_live`
+        is given and is not the current epoch. Unless `force` is set, fails with `unavailable` if the unreachable
+        members are enough to acknowledge a write on their own.
         """
         ...
 
@@ -337,19 +349,23 @@ class ClusterAdmin(Protocol):
         reply: Callable[[Admin | Failure], None],
         force: bool = False,
     ) -> None:
-        """Take a step in replacing a bucket, or `ALL_BUCKETS`. The document has the ids `live`, `previous`, `staged`.
+        """Take one step in replacing the contents of a bucket, or of `ALL_BUCKETS`.
 
-        `stage` begins an empty bucket epoch. `swap` makes it live and `cancel` drops it, if its id is `staged`.
-        `rollback` swaps the live and the previous one, and `prune` drops the previous one. A rollback takes `staged`
-        as a condition, unless it is 0: the ring version of the bucket's last change. `force`: as in `delete_buckets`.
+        - `stage` creates an empty epoch, to be filled while clients still use the live one.
+        - `swap` makes the staged epoch live, and `cancel` drops it. For both, `staged` must be its id.
+        - `rollback` swaps the live epoch with the previous one. If `staged` is not 0, it must be the ring version of
+          the bucket's last change.
+        - `prune` drops the previous epoch.
+
+        The reply has the epoch ids `live`, `previous` and `staged`. `force` works as in `delete_buckets`.
         """
         ...
 
     def set_user(
         self, name: str, change: UserChange, password: PasswordHash | None, reply: Callable[[Admin | Failure], None]
     ) -> None:
-        """Add a user, or change a user's rights. A `password` is added to the valid ones. Replies with all users
-        (`node.users.users.users_document`) when all reachable members use the change."""
+        """Add a user, or change a user's rights. A `password` becomes valid in addition to the user's existing ones.
+        Replies with the list of all users, once all reachable members use the change."""
         ...
 
     def delete_user(self, name: str, reply: Callable[[Admin | Failure], None]) -> None:
@@ -361,12 +377,12 @@ class ClusterAdmin(Protocol):
         ...
 
     def commit(self, change: MembershipChange, plan_id: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Start the plan `plan_id` for `change`, and reply like `transfers` once the members have agreed on it. Fails
-        with `caller` if the ring has changed since `plan`."""
+        """Start `change`, whose `plan_id` came from `plan`. Replies like `transfers` once the members have agreed on
+        it. Fails with `caller` if the ring has changed since the plan was made."""
         ...
 
     def abort(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Undo the running plan if that is still possible. Replies like `transfers`."""
+        """Undo the running membership change if that is still possible. Replies like `transfers`."""
         ...
 
     def force(
@@ -376,18 +392,18 @@ class ClusterAdmin(Protocol):
         even_if_running: bool = False,
         remedy: Remedy = NO_REMEDY,
     ) -> None:
-        """Remove the members `lost` without a vote, because a majority is lost for good. Data that only they hold is
-        given up. Replies like `transfers`.
+        """Remove the members `lost` without a vote, for when a majority is permanently gone. Data that only they hold
+        is given up. Replies like `transfers`.
 
-        Fails with `caller` if one of them still answers, unless `even_if_running`, or if transactions could remain
-        half-applied and `remedy` does not cover them.
+        Fails with `caller` if one of them still answers and `even_if_running` is False. It also does if transactions
+        could remain half-applied and `remedy` does not say what to do about them.
         """
         ...
 
     def preview_force(
         self, lost: list[str], reply: Callable[[Admin | Failure], None], remedy: Remedy = NO_REMEDY
     ) -> None:
-        """What `force` would cost, as `warnings` and `losses`, and why it would be `blocked`. It changes nothing."""
+        """A dry run of `force`. The reply has `warnings`, `losses`, and in `blocked` any reason to refuse it."""
         ...
 
     def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
@@ -395,20 +411,21 @@ class ClusterAdmin(Protocol):
         ...
 
     def members(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with a `MembersDocument`, which lists the members and candidates."""
+        """Reply with a `MembersDocument`, which lists the members and the nodes that are waiting to join."""
         ...
 
     def rotate_secret(self, step: RotationStep, reply: Callable[[Admin | Failure], None]) -> None:
         """Take one step in rotating the cluster's secret. Repeating a step has no effect.
 
-        The reply has `ring_version`, `rotating`, the members that lack the new secret (`missing`), and whether a
-        removed node may still have writes to hand over (`owes`). Either makes `finish` fail with `caller`, whereas
-        `finish now` cuts those nodes off.
+        The reply has `ring_version`, `rotating`, `missing` (the members that lack the new secret) and `owes` (whether a
+        removed node may still have writes to hand over). While `missing` or `owes` is set, the step `finish` fails with
+        `caller`. The step `finish now` succeeds anyway, and locks those nodes out.
         """
         ...
 
     def feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with the cluster's `feature_level`, and each member's highest `supported` (null: no answer)."""
+        """Reply with the cluster's `feature_level`, which selects the data formats in use, and with the highest level
+        that each member supports (`supported`; null if it did not answer)."""
         ...
 
     def raise_feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
@@ -417,30 +434,30 @@ class ClusterAdmin(Protocol):
         ...
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
-        """Send a message to the subscribers of all other nodes, best effort."""
+        """Send a Pub/Sub message to the subscribers on all other nodes. Delivery is not guaranteed."""
         ...
 
     def on_published(self, deliver: Callable[[bytes, bytes, bool], None]) -> None:
-        """From now on, call `deliver(channel, message, sharded)` with what other nodes publish."""
+        """From now on, call `deliver(channel, message, sharded)` for each Pub/Sub message from another node."""
         ...
 
     def ring(self) -> Ring:
-        """The current ring, including any running transition."""
+        """The current ring, including any change of membership or replication that is in progress."""
         ...
 
     def self_number(self) -> int: ...
 
     def reachable(self, member: int) -> bool:
-        """True if this node believes that `member` answers. For itself, True unless it is read-only or not serving."""
+        """True if `member` seems to be up. For this node's own number, True unless it is read-only or not serving."""
         ...
 
     def level(self) -> int:
-        """The cluster's feature level, according to this node's ring."""
+        """The cluster's feature level, which selects the data formats in use (`base.feature_level`)."""
         ...
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
-        """Reply with None once a majority has this node's ring, and this node has every ring that a majority had at the
-        call."""
+        """Make sure that this node's ring is up to date. Replies with None once this node has every ring that a
+        majority had when the call began, and a majority has this node's ring."""
         ...
 
     def lacking(self) -> str:
@@ -449,7 +466,7 @@ class ClusterAdmin(Protocol):
 
 
 class Indexes(Protocol):
-    """Secondary indexes and change feeds. `data.indexes` and `data.feeds` read them through this."""
+    """The node's interface for secondary indexes and change feeds. `data.indexes` and `data.feeds` call it."""
 
     def declared(self, bucket: bytes) -> tuple[Index, ...]: ...
 
@@ -466,7 +483,7 @@ class Indexes(Protocol):
         ...
 
     def change(self, change: IndexChange, reply: Callable[[IndexesDocument | Failure], None]) -> None:
-        """Create and drop indexes with one decision of a majority. The reply does not wait for the backfill."""
+        """Create and drop indexes by one majority vote. The reply does not wait until existing keys are indexed."""
         ...
 
     def progress(self, bucket: bytes, reply: Callable[[IndexesDocument | Failure], None]) -> None: ...

@@ -20,7 +20,8 @@ from quorate.node.versions.algebra import resolve_last_write_wins, sync
 
 
 class NodeValues(Values):
-    """Merges records with their pages, and keeps the stores that detect retries up to date."""
+    """Adds two things to a merge: it covers large collections, which are stored outside the record in *pages*, and it
+    records the ids of merged writes, so that their retries are recognised."""
 
     def __init__(
         self,
@@ -56,8 +57,8 @@ class NodeValues(Values):
     def conflict(
         self, key: bytes, mine: Record, body: bytes, theirs: Record, merged: Record, flags: int, last_write_wins: bool
     ) -> object | None:
-        """The versions that the writer of `theirs` had missed (`node.plain.second_round`), or None. The result is a
-        `PagedConflict` if finding them needs a scan of a large collection."""
+        """The local versions that the writer of `theirs` had not seen and must still overwrite, or None. If finding
+        them needs a scan of a large collection, returns a `PagedConflict` so that the caller can scan later."""
         known_before = self._arrivals.known_before(key, theirs) if mine.elements else None
         found = told(flags, theirs, merged, body, last_write_wins, mine, known_before)
         return None if found is None else conflict_if_paged(key, merged, flags, found)

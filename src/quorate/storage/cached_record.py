@@ -6,7 +6,7 @@ import msgspec
 
 
 class CachedRecord(msgspec.Struct, frozen=True, gc=False):
-    """A cached record. Python's garbage collector ignores structs; tuples cost it 11 ms per 50,000 new entries."""
+    """A cached record. It is a struct so that Python's garbage collector skips it; tuples cost 11 ms per 50,000."""
 
     digest: int
     marker: int

@@ -24,9 +24,9 @@ Waiter = tuple[Callable[[Any, bool], None], Any]
 
 _DATA: Final = Space.DATA
 _SYNCS_ASKED_MAX: Final = 64
-"""The most fsyncs that are requested from the engine at once. Beyond that, a slow disk makes the groups larger."""
+"""The most fsync requests in flight. Later writes wait, and then share one request."""
 _NOT_QUEUED: Final = b""
-"""The default for a key that is not queued. No stored value is empty, and None means a queued removal."""
+"""The result of looking up a key that is not in the queue. None cannot serve, because it means a queued delete."""
 
 
 def no_waiter(argument: object, durable: bool) -> None:
@@ -53,9 +53,9 @@ class CommitQueue:
         self._scheduled = False
         self.failed = False
         self.number = 0
-        """The number of the batch that is being collected."""
+        """The sequence number of the batch that is currently being filled."""
         self.derive: Callable[[list[tuple[bytes, bytes | None]]], list[WriteOperation]] | None = None
-        """Computes the index rows to write with a batch's data keys. None if no bucket has an index."""
+        """A hook that returns the secondary index rows to add to a batch of writes. None if no bucket has an index."""
 
     def get(self, key: bytes) -> bytes | None:
         """The stored bytes of a data key, including queued writes. Raises `StorageError`."""
@@ -72,12 +72,12 @@ class CommitQueue:
     def put(
         self, key: bytes, stored: bytes | None, synced: bool, callback: Callable[[Any, bool], None], argument: Any
     ) -> None:
-        """Queue a write of one data key, or with None its removal; `callback(argument, durable)` follows."""
+        """Queue a write of `key`, or a delete if `stored` is None. Calls `callback(argument, durable)` afterwards."""
         self._queued[key] = stored
         self.wait(synced, callback, argument)
 
     def queue(self, key: bytes, stored: bytes | None) -> None:
-        """Like `put`, but without a callback: one `wait` can follow for many writes."""
+        """Like `put`, but without a callback. To learn the outcome of many such writes, call `wait` once after them."""
         self._queued[key] = stored
         self._schedule()
 
@@ -86,7 +86,7 @@ class CommitQueue:
         return key in self._queued
 
     def write_if_queued(self, key: bytes) -> None:
-        """Write the batch now if it includes this data key, which is about to be sent out. Raises `StorageError`.
+        """Write the batch now if it includes `key`. Call this before sending the key's record. Raises `StorageError`.
 
         Otherwise a crash could undo a version that a reader has seen, and a later write could reuse its number.
         """
@@ -114,7 +114,7 @@ class CommitQueue:
     def put_hint(
         self, key: bytes, stored: bytes | None, synced: bool, callback: Callable[[Any, bool], None], argument: Any
     ) -> None:
-        """Queue a hint, or with None its removal, in the same batch as the data keys."""
+        """Queue a write of a hint, or a delete if `stored` is None. Hints share the batch with the data keys."""
         self._hints[key] = stored
         self.wait(synced, callback, argument)
 
@@ -123,7 +123,7 @@ class CommitQueue:
         return self._meta[key] if key in self._meta else self._engine_get(Space.META, key)
 
     def put_meta(self, key: bytes, document: bytes | None) -> None:
-        """Queue a metadata document, or with None its removal. Call `wait` afterwards to schedule the batch."""
+        """Queue a write of a metadata document; None deletes it. Call `wait` afterwards to schedule the batch."""
         self._meta[key] = document
 
     def wait(self, synced: bool, callback: Callable[[Any, bool], None], argument: Any) -> None:
@@ -137,7 +137,7 @@ class CommitQueue:
             self._scheduler.call_soon(self.flush)
 
     def unsynced_waiters(self) -> int:
-        """The number of writes that wait for an fsync. Callers refuse new writes when a slow disk lets it grow."""
+        """The number of writes that wait for an fsync. Callers refuse new writes while this number is too high."""
         return self._unsynced + len(self._held_back) + len(self._synced_waiters)
 
     def flush(self) -> None:

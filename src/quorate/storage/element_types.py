@@ -1,8 +1,13 @@
-"""The stored form of collections and counters. `node.crdt` and `node.pages` give it its meaning.
+"""The stored form of collections and counters. The logic is in `node.crdt` and `node.pages`.
 
-An *element* is one member or field. A counter is the sum of *shards*, one for each *actor* (a writing node). An
-*observed reset* records how much of a shard a delete or overwrite has seen. A *checkpoint* does the same for a TTL, and
-applies only on expiry. HLC is the hybrid logical clock. Tags and the order of fields are part of the stored format.
+An *element* is one member or field. Each *actor* (a writing node) numbers its writes to a key; that number is the field
+`counter`. A Redis counter is stored as one *shard* per actor, which holds that actor's increments.
+
+A *reset* is a delete or overwrite of a counter. It stores an *observed reset*: how much of each shard it has seen.
+Readers subtract that amount, so concurrent increments survive. Setting a TTL stores a *checkpoint*: an observed reset
+that takes effect only on expiry.
+
+HLC is the hybrid logical clock. Tags and the order of fields are part of the stored format.
 """
 
 from __future__ import annotations
@@ -30,31 +35,31 @@ class Sum(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
     """A counter shard: what one actor has added to an element since it last saw a reset (`node.crdt.sums`)."""
 
     run: Count
-    """The counter of the write that began the shard. A plain number in an element is a shard with `run` 0."""
+    """Identifies the shard: the `counter` of its first increment. A shard stored as a plain number has run 0."""
     amount: Amount
 
 
 class ObservedReset(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """How much of a shard (`Sum`) a reset has seen. Readers subtract that, so concurrent increments survive."""
+    """How much of one shard (`Sum`) a delete or overwrite has seen."""
 
     name: ElementName
     actor: _Actor
     run: Count
     counter: _Counter
     time: Count
-    """`counter` and `time` belong to the last increment that was seen."""
+    """`counter` and the HLC `time` identify the shard's last increment that the reset has seen."""
     amount: Amount
     reset: bool = True
-    """If False, this is only a checkpoint: it is subtracted once that increment has expired."""
+    """If False, this is a checkpoint: `amount` is subtracted only after the increments that it covers have expired."""
 
 
 class Expiry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """One *epoch* of a collection or counter: its life from creation to expiry (`node.expiry.key_epochs`)."""
+    """One lifetime of a collection or counter, from creation to expiry. A write after expiry begins a new one."""
 
     since: Count
-    """The HLC time at which the epoch began."""
+    """The HLC time at which this lifetime began."""
     expiry_ms: Count
-    """The Unix time at which the epoch ends; 0: never."""
+    """The Unix time at which this lifetime ends; 0: never."""
     own: bool = False
     """True if a client has set the expiry, and False if it comes from the bucket's TTL."""
     keeps_expired: bool = False
@@ -65,7 +70,7 @@ PageId = Annotated[bytes, Meta(min_length=16, max_length=16)]
 
 
 class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
-    """Takes the place of all elements of one type when they are stored in a tree of pages (`node.pages.layout`)."""
+    """A reference to a large collection whose elements are stored outside the record, in a tree of pages."""
 
     root: PageId
     order: Annotated[bytes, Meta(max_length=16)]
@@ -76,34 +81,35 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
     oldest: Count
     """The HLC time of the oldest element."""
     writers: Annotated[tuple[tuple[_Actor, Count, Count], ...], Meta(max_length=1 << 20)]
-    """For each actor with elements in the tree: (actor, number of elements, number of those that are shards)."""
+    """For each actor that wrote to the tree: (actor, its number of elements there, how many of them are shards)."""
     fanout: Annotated[int, Meta(ge=2, le=1_024)]
     """The average number of rows in a page."""
 
 
 CHECKPOINTS_MAX: Final = 16
-"""The most checkpoints of one counter shard. Several arise only if TTLs were set while its actor was unreachable."""
+"""The most checkpoints of one shard. It has several only if TTLs were set while the shard's node was unreachable."""
 Checkpoint = tuple[_Counter, Count, Amount]
-"""The counter and HLC time of an increment, and the total of its shard at that point."""
+"""(`counter`, HLC time, total) of a shard as of the last increment that was seen when a TTL was set."""
 
 
 class SumWithReset(Sum, frozen=True, tag=5):
-    """A shard that stores its own observed reset (`node.crdt.shard_resets`). `amount` is what the reset has left."""
+    """A shard with its observed reset built in. `total` sums all its increments, and `amount` those after the reset."""
 
     total: Amount
     reset: Count = 0
-    """The counter of the last increment that a reset has seen; 0: none has."""
+    """The `counter` of the last increment that a reset has seen, or 0 if the shard was never reset."""
     checkpoints: Annotated[tuple[Checkpoint, ...], Meta(max_length=CHECKPOINTS_MAX)] = ()
-    """The checkpoints after the reset, oldest first."""
+    """The checkpoints that cover increments after `reset`, oldest first."""
 
 
 class ResetTree(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """Represents an `ObservedReset` for each counter shard in `tree` that `seen` covers (`node.pages.reset_trees`)."""
+    """The observed resets for a whole large collection, in compact form (`node.pages.reset_trees`). It stands for one
+    `ObservedReset` for each shard in `tree` that the version vector `seen` covers."""
 
     tree: Paged
     seen: Annotated[tuple[tuple[_Actor, _Counter], ...], Meta(max_length=1 << 20)]
     reset: bool
-    """If False, they are only checkpoints, as in `ObservedReset`."""
+    """If False, this stands for checkpoints, which take effect only on expiry."""
 
 
 UnpagedValue = ElementValue | Sum | SumWithReset | ObservedReset | Expiry
@@ -119,7 +125,7 @@ class Element(msgspec.Struct, array_like=True, frozen=True, gc=False):
     time: Count
     """The HLC time of the write."""
     value: StoredValue = None
-    """Bytes or None for an assignment. A number or a `Sum` for the increments of this actor."""
+    """The assigned value, or this actor's shard (a number or a `Sum`), or metadata such as an `Expiry`."""
 
     @property
     def dot(self) -> tuple[int, int]:
@@ -129,4 +135,5 @@ class Element(msgspec.Struct, array_like=True, frozen=True, gc=False):
 Elements = tuple[Element, ...]
 CONTEXT_MARKS_MAX: Final = 4 * ELEMENTS_MAX
 PARTIAL: Final = ObservedReset(b"", 1, 0, 1, 0, 0, False)
-"""A flag in `Context.marks`: the totals of some counter shards did not fit. It has the form of a checkpoint."""
+"""A client's context lists how much of each shard was read (`Context.marks`). This dummy entry means that the list is
+incomplete, because it would have been too large."""

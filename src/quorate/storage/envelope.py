@@ -1,7 +1,8 @@
 """The layout of a stored record: format (1 byte) ‖ check (8) ‖ marker (8) ‖ body.
 
-The body is the encoded record, which is the same on every replica. The *marker* is local: the oldest name under which
-this node may add versions to the record (`dynamo.versions.actor`).
+The body is the encoded record, which is the same on every replica. The *marker* differs between nodes. A node appears
+in version vectors under a series of actor ids, and the marker is the oldest one that it may still use for this key
+(`dynamo.versions.actor`).
 
 Invariants:
 - The *digest* hashes the key and the body. So equal records have equal digests, and a misplaced body is detected.
@@ -22,7 +23,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.errors import DamagedRecord
 
 _hash: Final = xxh3_64_intdigest
-"""A `Final` alias, which mypyc-compiled code need not look up on each call."""
+"""mypyc binds `Final` names at compile time, so this alias saves a lookup on each call."""
 _FORMAT: Final = 1
 _HEADER: Final = Struct(">BQQ")
 _MARKER: Final = Struct(">Q")
@@ -38,7 +39,7 @@ def digest_of(key: bytes, body: bytes) -> int:
 
 
 def pack(digest: int, local_actor: int, body: bytes) -> bytes:
-    """The bytes to store for `body`, given its `digest_of` and its marker `local_actor` (0: none)."""
+    """Prepend the header to `body`. `digest` comes from `digest_of`, and `local_actor` is the marker, or 0 for none."""
     check = digest
     if local_actor:
         check ^= _mix(local_actor)
@@ -61,7 +62,7 @@ def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
 
 
 def _mix(local_actor: int) -> int:
-    # xxh3 of eight bytes is a bijection that spreads every bit, so two flipped bits are unlikely to cancel out.
+    # Hash the marker, or the same bit flipped in both the marker and the check would cancel out and go unnoticed.
     return _hash(_pack_marker(local_actor)) ^ _HASH_OF_ZERO
 
 

@@ -21,14 +21,14 @@ from msgspec.structs import astuple
 from quorate.storage.cached_record import CachedRecord
 
 Stored = tuple[int, int, bytes]
-"""A stored record as `envelope.unpack` returns it: its digest, this node's marker, and the encoded record."""
+"""A stored record: (digest, the oldest actor id under which this node may write the key, encoded record)."""
 
 ENTRY_OVERHEAD_BYTES: Final = 300
 """The memory that Python needs for an entry, in addition to its key and body."""
 
 _entry: Final[Callable[[int, int, bytes], CachedRecord]] = CachedRecord
 _fields_of: Final[Callable[[CachedRecord], Any]] = astuple
-"""`Final` aliases, which mypyc-compiled code need not look up on each call."""
+"""mypyc binds `Final` names at compile time, so these aliases save a lookup on each call."""
 
 
 class RecordCache:

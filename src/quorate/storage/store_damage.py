@@ -12,12 +12,12 @@ class StoreDamage:
 
     def __init__(self) -> None:
         self.notice = ""
-        """For operators: what is damaged, and what happens next."""
+        """A message for operators that says what is damaged, and what happens next."""
         self.lost_ranges: list[tuple[bytes, bytes]] = []
         """Ranges of storage keys (start ≤ key < end) whose records may have been lost."""
         self.has_other_replicas: Callable[[bytes], bool] = lambda key: True
 
     def check_absent(self, key: bytes) -> None:
-        """Raise `DamagedRecord` if an absent key may have been lost, and no other replica can restore it."""
+        """For a `key` that was not found: raise `DamagedRecord` if it may have been lost and has no other replica."""
         if any(start <= key < end for start, end in self.lost_ranges) and not self.has_other_replicas(key):
             raise DamagedRecord("the key may have been in a damaged file, and it has no other replica")

@@ -1,8 +1,8 @@
 """Admission control of background work (SOSP 2007, §6.5).
 
-Hints and repair compete with clients for the event loop and the disk. A controller compares the clients' recent p99
-latency with that of the last minute. While they are close, the background rate grows. When the recent one exceeds
-`TOLERANCE` times the usual, the rate is halved, down to a floor. Without clients, it grows to full speed.
+Hints and repair compete with clients for the event loop and the disk. So a controller compares the clients' p99 latency
+in the latest window of `WINDOW_MS` with the usual p99 of the last minute. If it exceeds `TOLERANCE` times the usual,
+the rate of background work is halved, down to `RATE_MIN_PER_S`. Otherwise, or without clients, the rate grows.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ WINDOWS_KEPT: Final = 240
 """The windows that make up one minute."""
 TOLERANCE: Final = 1.5
 RATE_MIN_PER_S: Final = 250.0
-"""The lowest rate. It is a few percent of a node's capacity, so latency from other causes cannot starve repair."""
+"""The lowest rate, a few percent of a node's capacity. It keeps repair going when clients are slow anyway."""
 RATE_MAX_PER_S: Final = 20_000.0
 RATE_FIRST_PER_S: Final = 1_000.0
 GROWTH: Final = 1.25
@@ -43,7 +43,7 @@ class BackgroundAdmission:
             self._samples.append(latency_ms)
 
     def take(self, wanted: int, now_ms: float) -> int:
-        """How many of `wanted` operations may run now."""
+        """Take tokens for up to `wanted` operations, and return how many may run now."""
         if now_ms >= self._window_ends_ms:
             self._roll(now_ms)
         self._wanted = True
@@ -82,5 +82,5 @@ class BackgroundAdmission:
         if disturbed:
             self.rate_per_s = max(RATE_MIN_PER_S, self.rate_per_s / 2)
         elif wanted:
-            # The rate grows only if it was used, because an unused rate says nothing about its effect.
+            # Raise the rate only if background work ran in this window. An idle window does not show that more is safe.
             self.rate_per_s = min(RATE_MAX_PER_S, self.rate_per_s * GROWTH)

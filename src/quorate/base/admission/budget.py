@@ -1,7 +1,7 @@
-"""A token bucket for hedges and retries.
+"""A token bucket that limits extra requests: retries, and duplicates that hedge against a slow replica.
 
-They help when one replica is slow, but overload the cluster when all are (scylladb#5715). Only regular requests fill
-the bucket, so the extra load is always a fixed fraction of the real one.
+Extra requests help when one replica is slow, but overload the cluster when all are (scylladb#5715). Only regular
+requests add tokens, so the extra load is at most a fixed fraction of the regular load.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ class TokenBudget:
         self.tokens = tokens_max
 
     def earn(self, requests: int = 1) -> None:
-        """Earn tokens for regular requests."""
         tokens = self.tokens + self._fraction * requests
         self.tokens = tokens if tokens < self._tokens_max else self._tokens_max
 

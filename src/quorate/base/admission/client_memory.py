@@ -40,7 +40,7 @@ class ClientMemory:
         self._clock = clock
         self._connection_bytes_max = connection_bytes_max
         self._holders: dict[Holder, tuple[int, float]] = {}
-        """Each connection's bytes, and the time since which it has freed none. The longest time comes first."""
+        """Maps each connection to (bytes held, time since which it has freed none), with the earliest time first."""
         self.bytes_max = bytes_max
         self.held_bytes = 0
         """The bytes that all connections hold."""
@@ -50,7 +50,7 @@ class ClientMemory:
         """A connection that holds as much as this begins no further command."""
 
     def hold(self, holder: Holder, size: int) -> bool:
-        """Record that `holder` now holds `size` bytes. False: there is no room, and it must free everything."""
+        """Record that `holder` now holds `size` bytes. If there is no room, returns False: it must free them."""
         before, since_ms = self._holders.get(holder, (0, 0.0))
         if size <= CLIENT_UNCOUNTED_BYTES:
             size = 0

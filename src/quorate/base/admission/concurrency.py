@@ -40,7 +40,8 @@ class ConcurrencyLimit:
         if self._above * 2 <= self._total:
             self.limit = min(self.limit_max, int(self.limit * GROWTH) + 1)
         elif self._peak > LIMIT_MIN:
-            # Shrink from the peak, which may be far below the limit. Under `LIMIT_MIN`, concurrency is not the cause.
+            # Most requests were slow, so lower the limit. Start from the peak in flight, which may be far below the
+            # limit.
             self.limit = max(LIMIT_MIN, int(min(self.limit, self._peak) * SHRINK))
         self._above = self._total = self._peak = 0
         self._ends_ms = now_ms + WINDOW_MS

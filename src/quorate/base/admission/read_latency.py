@@ -1,8 +1,8 @@
 """Estimates the 95th percentile of get latency. A get that takes longer asks one more replica.
 
-The estimate moves up for each observation above it and down for each below, in the proportion that balances at the
-quantile ("Frugal streaming": Ma, Muthukrishnan, Sandler, 2013). Steps are relative, so any scale works. It follows a
-change of load within a few hundred requests. A histogram with decay would cost a hundred times as much.
+The estimate takes a large step up for each slower get, and a small step down for each faster one. The steps balance
+when 5% of gets are slower ("Frugal streaming": Ma, Muthukrishnan, Sandler, 2013). They are percentages of the estimate,
+so it follows any change within a few hundred gets. A decaying histogram would cost a hundred times as much.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""Runs the steps of bulk copies (bootstrap and restore) in turn, at most one in each iteration of the event loop."""
+"""Throttles bulk copies (bootstrap and restore). They work in short *steps*, each on a block of records. At most one
+step runs in each iteration of the event loop."""
 
 from __future__ import annotations
 
@@ -11,11 +12,11 @@ from quorate.base.node_ports import Ports
 from quorate.base.steps import Wait
 
 BYTES_PER_MS: Final = 512 * KIB
-"""Estimates the cost of encrypting and sending a block, which happens outside of its step."""
+"""The assumed speed of encrypting and sending a block. That work happens outside the step, so it cannot be timed."""
 STEP_COUNTED_MAX_MS: Final = 10.0
-"""A step that seems longer was interrupted, or has moved one very large record."""
+"""A step is charged at most this much time. A longer one was preempted, or has copied one very large record."""
 REST_MIN_MS: Final = 1.0
-"""Timers are no finer than this, so shorter rests are added up."""
+"""The resolution of timers. Shorter pauses between steps are accumulated until they reach it."""
 DISK_REST_MS: Final = 20.0
 
 
@@ -30,7 +31,7 @@ class Transfers:
         self._size_bytes = 0
 
     def step(self) -> Wait[None]:
-        """Wait for the next slot. All that the coroutine does until its next wait counts as the step."""
+        """Wait for a turn to run one step. The step is everything that the coroutine does until its next `await`."""
         return Wait(self._enqueue)
 
     def count_bytes(self, size_bytes: int) -> None:
@@ -65,9 +66,9 @@ class Transfers:
 class TransferShare:
     """Limits the share of a node's time that bootstrap and restore take.
 
-    While the node serves clients, each step of a transfer is followed by a proportional rest. Steps are short, so a
-    request waits for at most one. The controller in `background` would not do: any transfer raises p99 enough to hold
-    it at its floor.
+    While the node serves clients, each step is followed by a pause in proportion to its duration. Steps are short, and
+    a request waits for at most one. `BackgroundAdmission` does not fit here: any transfer raises the clients' p99
+    latency enough to keep that controller at its minimum rate.
     """
 
     def __init__(self) -> None:
@@ -77,7 +78,7 @@ class TransferShare:
         self._due_ms = float("-inf")
 
     def on_step(self, began_ms: float, ended_ms: float, size_bytes: int, percent: int) -> None:
-        """A step has run, and has sent or received `size_bytes`. Transfers may take `percent` of the time."""
+        """Delay the next step after one that moved `size_bytes`, so that transfers take `percent` of the time."""
         cost_ms = min(STEP_COUNTED_MAX_MS, ended_ms - began_ms + size_bytes / BYTES_PER_MS)
         if self.has_clients and percent < 100:
             self._due_ms = max(self._due_ms, began_ms - REST_MIN_MS) + cost_ms * 100 / percent
