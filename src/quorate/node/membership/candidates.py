@@ -1,13 +1,13 @@
 """Tracks candidates: the nodes that are waiting to join the cluster.
 
 A candidate announces itself about once a second to every member that it can reach, so an operator can admit it through
-any of them. It is forgotten when it falls silent. If there are too many, the one that has been silent longest is
-dropped.
+any of them. A candidate that stops announcing is forgotten. If there are too many, the one with the oldest announcement
+is dropped.
 
-A candidate with the name of a member is that member after the loss of its disk. It gets its identity back automatically
-once more than half of the other members have failed to reach the old process. If another host is unreachable too, the
-network may be split, and an operator must decide what is lost. Should the old and the new process ever meet, the
-members refuse one of them (`node.peers.known_incarnations`).
+A candidate that has a member's name is assumed to be that member, restarted with an empty disk. It gets the member's
+identity automatically once more than half of the other members have failed to reach the old process. If another host is
+unreachable too, the network may be split, and an operator must decide. If the old and the new process ever both
+connect, the members refuse one of them (`node.peers.known_incarnations`).
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Candidates:
         self._heard: dict[str, tuple[Candidacy, float]] = {}
 
     def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
-        """Record a candidate's announcement, and answer with the current ring and its status."""
+        """Record a candidate's announcement. Answer with the current ring, and with the reason if it is refused."""
         members = self._view.ring.members
         known = any(member.id == message.id for member in members)
         ring = self._rings.chain.confirmed
@@ -163,7 +163,8 @@ class Candidates:
         self._heard.pop(message.id, None)
         if len(self._heard) >= CANDIDATES_MAX and len(self.present()) >= CANDIDATES_MAX:
             del self._heard[next(iter(self._heard))]
-        self._heard[message.id] = (message, self._ports.clock.monotonic_ms())  # The dict stays ordered by time.
+        # The entry was removed above, so it goes last. The first entry is therefore always the oldest.
+        self._heard[message.id] = (message, self._ports.clock.monotonic_ms())
 
     def _own_peer_address(self) -> str:
         ring = self._view.ring

@@ -25,7 +25,10 @@ def create_ring(cluster_id: str, members: Sequence[Member], partitions: int, n: 
 
 
 def claim_regions(previous: Side | None, members: Sequence[Member], partitions: int, n: int) -> Side:
-    """Assign the `partitions` to `members`, by running `claim` separately for each region."""
+    """Choose the owner of each partition among `members`, separately for each region.
+
+    `previous` holds the owners so far, of which `claim` changes as few as it can. It is None for a new cluster.
+    """
     check_members(members)
     check_regions(members)
     found = members_by_region(members)
@@ -39,7 +42,7 @@ def claim_regions(previous: Side | None, members: Sequence[Member], partitions: 
 
 
 def _renamed(previous: Side, members: Mapping[str, Sequence[Member]]) -> dict[str, list[int]]:
-    """Return the previous owners by region. A region whose members all moved to a new region name keeps its owners."""
+    """Return the partition owners in `previous` by region, listing a renamed region under its name in `members`."""
     owned = owners_by_region(previous)
     region_before = {member.number: member.region for member in previous.members}
     names: dict[str, str] = {}

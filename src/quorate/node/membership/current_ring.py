@@ -1,14 +1,15 @@
 """Decides which ring this node uses, and makes each ring durable before the node acts on it.
 
-The *ledger* is the stored ring and this node's Paxos votes. `make_durable` syncs each change to it before any reply
-leaves or a new ring takes effect. So no crash returns a node to an older ring. `plans.advance` relies on this.
+The *ledger* is the stored ring and this node's Paxos votes. `make_durable` syncs each change of the ledger before a
+reply leaves or a new ring takes effect. So no crash returns a node to an older ring. `plans.advance` relies on this.
 
 Requests between nodes carry their sender's ring version. A request with an older version is rejected, and the sender is
-sent the newer ring. A request with a newer version is *parked* while this node fetches that ring. A coordinator that
-was rejected waits for the newer ring (`when_newer`), and restarts its operation.
+sent the newer ring. A request with a newer version is *parked* (queued) while this node fetches that ring. A
+coordinator whose request was rejected waits for the newer ring (`when_newer`), and restarts its operation.
 
-A store restored from the time when its host was the whole cluster lists no other members. Those dial it once a second.
-So if a single-host store may have been restored, the node waits `HESITATION_MS` for them before it serves.
+A backup may date from when the cluster had only one host, so its ring omits the members that joined later. Those
+members try to connect once a second. So if a single-host store may have been restored, the node waits `HESITATION_MS`
+for them before it serves.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ log = logging.getLogger(__name__)
 
 LEDGER_KEY: Final = b"ring"
 BOOTSTRAPPED_KEY: Final = b"filled"
-"""Stores the plan for which this node has finished bootstrapping (`plans.bootstrap`)."""
+"""The storage key that records the last ring change for which this node finished copying data (`plans.bootstrap`)."""
 PARKED_MESSAGES_MAX: Final = 8_192
 PARKED_BYTES_MAX: Final = 32 * MIB
 PARKED_MAX_MS: Final = 10_000.0
@@ -67,7 +68,7 @@ class _Parked(msgspec.Struct, gc=False):
 
 
 class CurrentRing(LocalRing):
-    """One node's durable ring and Paxos ledger. It is created first, because all other parts use its `view`."""
+    """Stores this node's ring and Paxos votes, and keeps `view`, the lookup tables for that ring, up to date."""
 
     view: NodeView
 
@@ -96,7 +97,7 @@ class CurrentRing(LocalRing):
         self.on_message: Callable[[int, PeerMessage, float], None] = lambda member, message, age_ms: None
         """Handles a parked request once the newer ring has arrived."""
         self.on_fork: Callable[[RingValue], None] = lambda ring: None
-        """Called with a decided ring that is not in the history of this node's ring."""
+        """Called on a fork: with a decided ring that conflicts with the history of this node's ring (`paxos.forks`)."""
         self.on_forgotten: list[Callable[[], None]] = []
         """Called when this node finds that it has lost the record of its Paxos votes."""
         saved, is_suspected = self._opened(founding, newborn, new_cluster)
@@ -106,12 +107,13 @@ class CurrentRing(LocalRing):
         """The ring that `view` currently shows."""
         super().__init__(NodeView(ports.number, of_value(saved.ring)))
         self.left_none_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
-        """When (Unix ms) a bucket last left `conflicts=none`, or 0. After a restart, the time of the restart."""
+        """When (Unix ms) a bucket last changed from `conflicts=none` to another mode, or 0 if none has. The time is not
+        stored, so a restart counts as such a change."""
         self.view.awaits_members = is_suspected and hosts_of(self.view.ring.members) == 1
         if self.chain.memory is not Memory.LOST and not self.doubted:
             self.view.start_serving()
         self.founded = False
-        """True if, as far as this node knows, the cluster was founded when the node started."""
+        """True if this node started empty and no other voter had any earlier state, so the cluster seems to be new."""
         self._parked: list[_Parked] = []
         self._parked_bytes = 0
         self._waiting: list[tuple[int, Callable[[], None]]] = []
@@ -123,7 +125,7 @@ class CurrentRing(LocalRing):
         """True after a write to the ledger failed. The node then neither votes nor adopts rings until it restarts."""
 
     def start(self) -> None:
-        """Adopt the cluster file's ring if it is newer, as it is when the store alone was restored from a backup."""
+        """Adopt the cluster file's ring if it is newer than the stored one, as after a restore of the store."""
         if self.view.awaits_members:
             self._ports.scheduler.call_later(HESITATION_MS, self._hesitate_no_more)
         if self._founding.position > self.chain.ring.position:
@@ -146,7 +148,7 @@ class CurrentRing(LocalRing):
 
     @property
     def doubted(self) -> bool:
-        """True while this store may have been restored from a backup. Peers settle that (`known_incarnations`)."""
+        """True while it is unknown whether this store was restored from a backup (`node.peers.known_incarnations`)."""
         return self.chain.doubted
 
     def trust(self) -> None:
@@ -154,7 +156,10 @@ class CurrentRing(LocalRing):
         self.make_durable(self.chain.doubt(False), lambda _: None)
 
     def forget(self) -> None:
-        """Record that this store was restored and has lost votes. Stops serving until `voter_recovery` ends."""
+        """Record that this store was restored from a backup, and so may lack Paxos votes that the node has cast.
+
+        The node stops serving until `paxos.voter_recovery` has found the current ring.
+        """
         self.view.stop_serving()
         self.make_durable(self.chain.forget(), lambda _: self._forgotten())
 
@@ -165,9 +170,10 @@ class CurrentRing(LocalRing):
     # --- durability ---
 
     def make_durable(self, held: Held[T], then: Callable[[T], None], failed: Callable[[], None] = lambda: None) -> None:
-        """Sync the ledger state that `held` needs, switch to the newest durable ring, and pass the reply to `then`.
+        """Sync the ledger, switch to the newest durable ring, and then call `then` with the Paxos reply in `held`.
 
-        Calls `failed` instead if this or an earlier write to the ledger has failed.
+        The sync is skipped if the state behind the reply is durable already. Calls `failed` instead of `then` if this
+        or an earlier write to the ledger has failed.
         """
         if self.failed:
             failed()
@@ -272,7 +278,7 @@ class CurrentRing(LocalRing):
             self._ports.transport.send(member, Announcement(self.for_member(member, ring)))
 
     def ask(self, member: int, wanted: int = 0) -> None:
-        """Ask `member` for its ring, unless it was just asked for version `wanted` or later. 0 means any newer ring."""
+        """Ask `member` for its ring, hoping for version `wanted` (0 for any newer one). Skips a rapid repeat."""
         now_ms = self._ports.clock.monotonic_ms()
         asked_ms, asked_for = self._asked.get(member, (-ASK_INTERVAL_MS, 0))
         if now_ms - asked_ms < ASK_INTERVAL_MS and wanted <= asked_for:
@@ -290,9 +296,9 @@ class CurrentRing(LocalRing):
             self._told[member] = ring.version
 
     def for_member(self, member: int, ring: RingValue) -> RingValue:
-        """Return `ring` as `member` may see it. A former member gets no new secrets.
+        """Return the copy of `ring` to send to `member`. For a former member, it omits a newly added cluster secret.
 
-        That changes the ring's digest, so former members take no part in detecting forks.
+        The omission changes the ring's digest, so the rings of former members are not checked for conflicts.
         """
         return ring if member in self.view.names else without_newer_secrets(ring)
 
@@ -348,7 +354,10 @@ class CurrentRing(LocalRing):
 
 
 def _suspected(saved: LedgerState, witness: Witness) -> LedgerState:
-    """Return `saved` with its votes marked as lost if the store was restored, or as unverified if it may have been."""
+    """Return the ledger `saved` with its votes marked as lost or as unverified.
+
+    They are lost if `witness` shows that the store was restored from a backup, and unverified if it cannot tell.
+    """
     if witness == Witness.DISAGREES:
         return forgotten(saved)
     return replace(saved, doubted=saved.memory != Memory.LOST)

@@ -3,10 +3,14 @@
 The node may hold hints, or records that the new replicas lack, and clients may not know yet that it has left. So it
 keeps running for a while: it delivers its hints and records, forwards requests, and accepts no writes of its own.
 
-It never gives up on its hints. If it took part in the plan (the staged ring change) that removed it, its records have
-been copied, so it stops after `STALLED_MS` without progress. If it was removed while unreachable, or left with its
-whole region, it may hold the only copy, and waits until all is delivered. It does not wait for records that it must
-keep because they may hold half a transaction (`node.transactions.withheld`).
+The node always waits until its hints are delivered. How long it waits for its records depends on how it left:
+
+- If it took part in the *plan* (the staged ring change) that removed it, the records have been copied. It stops after
+  `STALLED_MS` without progress.
+- If it was removed while unreachable, or left with its whole region, it may hold the only copy. It waits until all
+  records are delivered.
+
+It does not wait for records that may hold half a transaction, which it must keep (`node.transactions.withheld`).
 """
 
 from __future__ import annotations
@@ -68,7 +72,7 @@ class Departure:
         self._look()
 
     def _is_succeeded(self, plan: Transition) -> bool:
-        """True if the plan has copied all writes that this node acknowledged. False if its whole region leaves."""
+        """True if `plan` removes this node, and has already copied its data to other members of its region."""
         me = self._ports.number
         moved = plan.stage == Stage.READ_NEW and me in plan.leaving and me not in plan.stopped
         return moved and any(member.region == self._view.region for member in plan.after.members)
@@ -81,7 +85,8 @@ class Departure:
     def _look(self) -> None:
         for number in self._view.other_numbers:
             if self._peers.connected(number):
-                self._rings.ask(number)  # Former members are sent no announcements.
+                # Keep asking for newer rings, because members announce them only to other members.
+                self._rings.ask(number)
         now_ms = self._ports.clock.monotonic_ms()
         handed_over = self._ports.counters.get("strays_handed_over", 0)
         if handed_over != self._handed_over or self._storage.hints.by_replica:

@@ -56,23 +56,28 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     fallbacks: tuple[int, ...]
     """All other members of the region, in their order as fallbacks. Joining and leaving members come last."""
     far: tuple[tuple[int, ...], ...] = ()
-    """The replicas in each other region that stores the partition. They receive writes asynchronously."""
+    """For each other region that stores the partition, its replicas. They receive writes asynchronously."""
     all_replicas: tuple[int, ...] = ()
     """The members of all regions that store the partition, in the same order on every node."""
     given_up: tuple[tuple[int, ...], ...] = ()
-    """Additional bootstrap sources, if this region becomes the bucket's first: the old replicas in each region that
-    gives up the partition, and the non-voting copies if a majority of the old replicas is lost."""
+    """Groups of members in other regions from which this region must also copy the partition during a plan.
+
+    Set only if this region is the bucket's first after the plan. The groups are the old replicas in each region that
+    stops storing the partition or stops being first. If most old replicas are lost, the non-voting copies are added.
+    """
     copies: tuple[int, ...] = ()
-    """This region's members with a non-voting copy, on either side. They are also in `far` and `all_replicas`."""
+    """This region's members that keep a non-voting copy, before or after the plan. They are also listed in `far` and
+    `all_replicas`."""
     copy_change: Change | None = None
-    """During a plan, the bootstrap sources of this region's non-voting copies, and the copies after the plan."""
+    """During a plan, if this region will keep non-voting copies: (the members to copy from, the members that keep
+    them)."""
     first_sides: tuple[tuple[int, ...], ...] = ()
     """The replicas in the bucket's first region, for each side, starting with the side that is read. Empty unless
     several regions store the partition."""
 
     @property
     def bootstrap(self) -> Change:
-        """The members that this region bootstraps from, and those that hold the partition after the plan."""
+        """A pair: the members from which this region copies the partition, and its holders after the plan."""
         return self.copy_change or (self.sides[0], self.sides[-1])
 
     @property
@@ -97,7 +102,7 @@ class JointPlacements:
         self.connecting = transition is not None and transition.stage == Stage.CONNECT
         """True while the plan waits for joining nodes to connect. Until then, placement is as before the plan."""
         self.moves = transition is not None and transition.before != transition.after
-        """True if the plan changes members or owners, and not only bucket properties."""
+        """True if the plan changes the members or the partitions' owners, and not only bucket properties."""
         self._last_resort: tuple[int, ...] = ()
         self._regions = regions_of(ring)
         self._region = self._regions[0] if region is None else region
@@ -110,7 +115,10 @@ class JointPlacements:
                 self._last_resort = (*transition.joining, *transition.leaving)
 
     def _lists(self, side: Side) -> RegionalLists:
-        """Return one side's preference lists. They omit the other side's members, which could pad a short list."""
+        """Return the preference lists of one side, built from only that side's members.
+
+        Members of the other side must be left out, or they would fill up a list that has fewer than N replicas.
+        """
         ring = self.ring
         return RegionalLists(
             Ring(ring.cluster_id, ring.version, side.members, side.owners, side.further), self._regions
@@ -129,7 +137,7 @@ class JointPlacements:
 
     @cached_property
     def _first_alike(self) -> Sequence[int]:
-        """For each partition, the lowest partition that is known to have the same placement."""
+        """Maps each partition to the lowest one known to have the same placement, so that they share a cache entry."""
         if len(self._regions) > 1:
             return range(self.ring.partitions)
         before, after = (side.of(self._regions[0]).first_alike for side in (self._before, self._after))
@@ -141,11 +149,11 @@ class JointPlacements:
         return self._before.serving(region, n_before, before), self._after.serving(region, n_after, after)
 
     def pairs(self, scheme: Scheme) -> dict[Change, int]:
-        """Count the partitions for each pair of (source replicas, new replicas). Empty in a steady ring.
+        """Return how many partitions go from each set of old replicas to each set of new ones. Empty without a plan.
 
-        Each region that stores the buckets after the plan contributes its own pairs; a new region's sources are the
-        replicas that served it before. Each region that gives the buckets up is paired with the first region after the
-        plan.
+        Each region that stores the buckets after the plan has its own pairs. For a new region, the old replicas are
+        those that served its clients before. A region that stops storing the buckets is paired with the new first
+        region.
         """
         found = self._pairs.get(scheme)
         if found is None:
@@ -162,7 +170,8 @@ class JointPlacements:
         return found
 
     def _filled(self, scheme: Scheme) -> list[tuple[Lists, Lists]]:
-        """Return the preference lists of the sources and of the new replicas, for each bootstrap in the plan."""
+        """Return (lists of the old replicas, lists of the new replicas) for each transfer of data that the plan
+        needs."""
         kept = self._kept_after(scheme)
         found = [self._copy_lists(scheme, one) or self._served(scheme, one) for one in kept]
         found += [(self._before.of(one), self._after.of(kept[0])) for one in self._giving_up(scheme)]
@@ -176,9 +185,10 @@ class JointPlacements:
         return self._before.copying(n_before, before), self._after.copying(n_after, after)
 
     def _copy_lists(self, scheme: Scheme, region: str) -> tuple[Lists, Lists] | None:
-        """Return the lists of a region's non-voting copies before and after the plan; None if it has none after.
+        """Return (lists of the sources, lists of the new holders) for the non-voting copies in `region`.
 
-        A region that had no copies before bootstraps from the region that decides the buckets.
+        Returns None if the region keeps no such copies after the plan. If it kept none before, the sources are in the
+        region that decides the buckets.
         """
         before, after = self._copying(scheme)
         if region not in after:
@@ -186,17 +196,21 @@ class JointPlacements:
         return self._before.of(region) if region in before else self._served(scheme, region)[0], self._after.of(region)
 
     def _kept_after(self, scheme: Scheme) -> list[str]:
-        """Return the regions that store these buckets after the plan. Regions that share one quorum count as one."""
+        """Return the regions that store these buckets after the plan. If they vote as one group, return only the
+        first."""
         kept = regions_kept(scheme)[1]
         regions = self._after.keeping(counts_of(scheme)[1], kept)
         return regions[:1] if kept & TOGETHER else regions
 
     def _giving_up(self, scheme: Scheme) -> list[str]:
-        """Return the other regions from which the first region after the plan must bootstrap."""
+        """Return the regions from which the buckets' new first region must copy, in addition to its usual sources."""
         return [*self._dropping(scheme), *self._former_first(scheme)]
 
     def _dropping(self, scheme: Scheme) -> list[str]:
-        """Return the regions that stay in the cluster but drop these buckets, unless a new region copies from them."""
+        """Return the regions that stay in the cluster but stop storing these buckets.
+
+        A region is left out if another region that starts to store the buckets copies from it anyway.
+        """
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or (before | after) & TOGETHER:
             return []
@@ -205,21 +219,30 @@ class JointPlacements:
         return [region for region in kept_before if region not in bootstrap and self._after.has(region)]
 
     def _former_first(self, scheme: Scheme) -> list[str]:
-        """Return the old first region, if it keeps these buckets but the new first region must bootstrap from it."""
+        """If the plan gives these buckets a new first region that must copy from the old one, return [the old one].
+
+        The list is empty otherwise, and also if `_dropping` returns that region already.
+        """
         if self.transition is None or self.transition.fills_next_first is not True or not self.changes_first(scheme):
             return []
         first = self._before.keeping(counts_of(scheme)[0], regions_kept(scheme)[0])[0]
         return [] if first in self._dropping(scheme) else [first]
 
     def moves_only_leases(self, scheme: Scheme, pair: Change) -> bool:
-        """True if `pair` only hands the role of first region to replicas that already store the partition."""
+        """True if `pair` leads from the old first region's replicas to the new first region's.
+
+        The latter store the partition already. They only take over the granting of leases (`node.leases.first_region`).
+        """
         regions = self._former_first(scheme)
         if not regions:
             return False
         return [self.ring.member(side[0]).region for side in pair] == [regions[0], self._kept_after(scheme)[0]]
 
     def changes_first(self, scheme: Scheme) -> bool:
-        """True if another region that stores these buckets becomes their first, and the current first is not lost."""
+        """True if the plan makes a different region, which already stores these buckets, their first region.
+
+        False if all members of the current first region are declared lost.
+        """
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if self.transition is None or (before | after) & TOGETHER:
             return False
@@ -229,7 +252,7 @@ class JointPlacements:
         return self._after.keeping(n_after, after)[0] in others and not has_stopped
 
     def changes(self, scheme: Scheme) -> dict[Change, int]:
-        """Return those of the `pairs` in which the replicas differ."""
+        """Like `pairs`, but only for the partitions whose replicas change."""
         if not self.moves and changes_nothing(scheme):
             return {}
         return {pair: count for pair, count in self.pairs(scheme).items() if pair[0] != pair[1]}
@@ -310,7 +333,7 @@ class JointPlacements:
     def _elsewhere(
         self, partition: int, scheme: Scheme, write_replicas: tuple[int, ...]
     ) -> tuple[tuple[tuple[int, ...], ...], tuple[int, ...]]:
-        """Return the values of `JointPlacement.far` and `JointPlacement.all_replicas`."""
+        """Return a partition's replicas in other regions, grouped by region, and its replicas in all regions."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or before & after & TOGETHER:
             return (), write_replicas

@@ -1,7 +1,8 @@
-"""Raises the cluster's feature level (`base.feature_level`) by a ring decision, once every member supports it.
+"""Raises the cluster's *feature level*, which enables features that older releases lack (`base.feature_level`).
 
-Each member is asked just before the decision, because gossip may show a release that the member no longer runs. The
-decision fails if the membership has changed since then.
+Every member must support the new level. Each is asked directly, because gossip may show a release that the member no
+longer runs. The level is then decided by Paxos, like any change of the ring. That fails if the membership has changed
+since the members were asked.
 """
 
 from __future__ import annotations

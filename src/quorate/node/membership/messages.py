@@ -23,9 +23,9 @@ from quorate.node.membership.paxos.protocol import RingValue
 class StandingReply(PeerMessage, frozen=True, tag=43):
     """The sender's progress in the current plan.
 
-    `confirmed` is the rank of the newest ring that it has stored. `bootstrapped` is the rank of the ring that began the
-    latest plan for which it has bootstrapped, or (0, 0). With an `id` of 0, this is an unrequested report to the member
-    that drives the plan.
+    `confirmed` identifies the newest ring that the sender has stored, as (number of forced changes, version).
+    `bootstrapped` identifies in the same way the ring that began the last plan whose data the sender has finished
+    copying, or is (0, 0). An `id` of 0 marks a report that was sent without a `StandingAsk`.
     """
 
     id: Count
@@ -73,7 +73,7 @@ class Candidacy(PeerMessage, frozen=True, tag=44):
     software: Reason
     engine: Reason
     peers: Annotated[list[Reason], Meta(max_length=MEMBERS_MAX)] = []
-    """The sorted peer addresses of all nodes that found a cluster together. Sent only to other candidates."""
+    """When several nodes create a new cluster together, all their peer addresses, sorted. Sent only to those nodes."""
     key: Text = ""
     """Proves to a member that the sender owns `id` (`adapters.transport.candidate_proof`).
 
@@ -84,11 +84,11 @@ class Candidacy(PeerMessage, frozen=True, tag=44):
 
 
 class CandidacyReply(PeerMessage, frozen=True, tag=45):
-    """A member's answer to a candidate.
+    """A member's answer to a *candidate*, a node that wants to join.
 
-    `ring` is the member's newest ring, and the candidate has joined once that contains its id. The ring includes the
-    secrets only then, and only if the candidate has proved its id. `refused` says why the candidate can never join; if
-    it is empty, the candidate waits for an operator. `grace_s` is how long the cluster keeps tombstones.
+    `ring` is the member's newest ring. The candidate has joined once the ring contains its id. The ring includes the
+    cluster's secrets only if the candidate has joined and has proved its id. `refused` says why the candidate can never
+    join; if it is empty, the candidate waits for an operator. `grace_s` is how long the cluster keeps tombstones.
     """
 
     ring: RingValue
@@ -97,4 +97,4 @@ class CandidacyReply(PeerMessage, frozen=True, tag=45):
     returns_as: Text = ""
     """The id that the candidate takes over, if it replaces a member whose disk was lost."""
     waits_for: Reason = ""
-    """The reason why the candidate cannot replace that member yet."""
+    """Why the candidate cannot yet take over the id of the member with its name. Empty if nothing prevents that."""

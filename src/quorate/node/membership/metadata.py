@@ -49,10 +49,11 @@ BUCKETS_MAX = 10_000
 
 
 class Migration(msgspec.Struct, frozen=True):
-    """What a cluster records when it is upgraded from below `FEATURE_LEVEL_MIN` (`compat.rings`)."""
+    """What a cluster records when it is upgraded from an older release with a lower feature level (`compat.rings`)."""
 
     untraced: Traces
-    """The buckets that may hold transactions from before the upgrade. Older releases did not mark their records."""
+    """The buckets that may hold records written by transactions before the upgrade. Older releases did not mark such
+    records, so they cannot be told from others."""
 
 
 class ClusterMetadata(msgspec.Struct, frozen=True):
@@ -61,37 +62,41 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     ring: StagedRing
     buckets: BucketTable
     former: BucketTable | None = None
-    """The value of `buckets` before the current plan, if the plan changes any bucket's n, r or w."""
+    """The value of `buckets` before the current plan. None unless the plan changes a bucket's quorum or `conflicts`."""
     past: Annotated[list[Hash], msgspec.Meta(max_length=PAST_MAX)] = []
-    """The digests of the preceding rings, oldest first. Empty in a new, just migrated or just detached cluster."""
+    """The digests of the preceding rings, oldest first. The list starts empty when a cluster is created, migrated from
+    an older release, or split off with `quorate detach`."""
     secrets: Annotated[list[ClusterSecret], msgspec.Meta(max_length=ACCEPTED_MAX)] = []
     """The secrets that members accept, oldest first. There are two during a rotation."""
     users: Annotated[dict[Text, User], msgspec.Meta(max_length=USERS_MAX)] = {}
     """The users, by name."""
     raised_level: Small | msgspec.UnsetType = msgspec.UNSET
-    """The feature level (`base.feature_level`). It is absent only in stored rings of `FIRST_LEVEL`."""
+    """The feature level (`base.feature_level`). Rings stored by old releases lack it, which means `FIRST_LEVEL`."""
     from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if the cluster was upgraded from data format 1. Not encoded otherwise."""
+    """True if the cluster was upgraded from the first release's data format. Otherwise the field is not encoded."""
     used_bucket_epochs: BucketEpochs | msgspec.UnsetType = msgspec.field(
         default=msgspec.UNSET, name="used_bucket_generations"
     )
-    """Stores `bucket_epochs`. Not encoded until a bucket is deleted or replaced."""
+    """The field behind the property `bucket_epochs`. It stays unset until a bucket is deleted or replaced."""
     used_indexes: IndexTable | msgspec.UnsetType = msgspec.UNSET
-    """Stores `indexes`. Not encoded until an index is created."""
+    """The field behind the property `indexes`. It stays unset until an index is created."""
     used_switching: Annotated[dict[BucketOrAll, Count], msgspec.Meta(max_length=BUCKETS_MAX)] | msgspec.UnsetType = (
         msgspec.UNSET
     )
-    """Stores `switching`. Not encoded while that is empty."""
+    """The field behind the property `switching`. It is unset while no bucket is listed there."""
     last_conversion: Count | msgspec.UnsetType = msgspec.UNSET
-    """The ring version that began the last completed change of `conflicts`. Every member has used that ring."""
+    """The ring version that began the last completed change of a bucket's `conflicts` mode. Such a change waits for
+    every member, so all have reached this version."""
     migration: Migration | msgspec.UnsetType = msgspec.UNSET
-    """Set only in a migrated cluster. Quorate 0.10 ignores it, and drops it from the rings that it proposes."""
+    """Set only in a cluster that was upgraded from an older release. Quorate 0.10 does not know this field, and drops
+    it from the rings that it proposes."""
 
     @property
     def switching(self) -> dict[bytes, int]:
-        """The empty buckets (or `DEFAULTS`) that are changing `conflicts` without a plan.
+        """The empty buckets (or `DEFAULTS`) whose `conflicts` mode is being changed. Being empty, they need no plan.
 
-        Each maps to the ring version since which its writes follow `node.buckets.conversion_rules`.
+        Each maps to the ring version that began the change. From that version on, its writes need a majority
+        (`node.buckets.conversion_rules`).
         """
         return {} if self.used_switching is msgspec.UNSET else self.used_switching
 
@@ -105,7 +110,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
 
     @property
     def first_release_names(self) -> bool:
-        """True if the cluster's applications may use `default:x` as a second name of `x`, as the first release did."""
+        """True if the key `default:x` is another name for the key `x`, as it was in the first release."""
         return self.from_first_release is True
 
     @property
@@ -145,7 +150,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         return found
 
     def read_table(self) -> BucketTable:
-        """Return the bucket table that reads use now: with the old quorums until a plan starts reading its new side."""
+        """Return the bucket properties that reads use now. A plan's new quorums apply only from the stage READ_NEW."""
         transition = self.ring.transition
         if self.former is None or transition is None or not transition.reads_before:
             return self.buckets
@@ -153,7 +158,10 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
 
 
 def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapping[str, int]) -> Quorum:
-    """Return a bucket's quorum, given the regions' `sizes`. Regions that decide together share one majority."""
+    """Return a bucket's quorum. `sizes` is the number of members in each region.
+
+    If several regions vote together on a `conflicts=none` bucket, r and w are a majority of all their replicas.
+    """
     bits, n, r, w = bits_of(properties, regions), properties.n, properties.r, properties.w
     copied = False
     if properties.serialised:
@@ -165,7 +173,7 @@ def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapp
 
 
 def read_ring(ring: Ring) -> Ring:
-    """Return the ring reduced to the side that is read. Its preference lists determine the coordinators."""
+    """Return a ring with only the members and owners that serve reads now. During a plan, that is one of its sides."""
     transition = ring.transition if isinstance(ring, StagedRing) else None
     if transition is None:
         return ring
@@ -179,9 +187,10 @@ def quorums(metadata: ClusterMetadata) -> list[Quorum]:
 
 
 def voters(ring: StagedRing) -> tuple[int, ...]:
-    """Return the members that vote on the ring after `ring`: those on the side that is read, unless declared lost.
+    """Return the members that vote on the successor of `ring`: those that serve reads and are not declared lost.
 
-    A joining node has no vote before it is read, so its failure cannot block its own plan.
+    A joining node has no vote until reads move to the plan's new side. So if it fails before then, the others can still
+    abort the plan.
     """
     members = read_ring(ring).members
     living = sorted(member.number for member in members if member.number not in ring.stopped)
@@ -202,16 +211,16 @@ def to_value(metadata: ClusterMetadata, forced: int) -> RingValue:
 
 
 def following(base: RingValue, metadata: ClusterMetadata, forced: int) -> RingValue:
-    """Encode `metadata` as the successor of `base`, adding that ring to its `past`."""
+    """Encode `metadata` as the successor of the ring `base`, with the digest of `base` appended to `past`."""
     past = [*of_value(base).past, base.id.digest][-PAST_MAX:]
     return to_value(replace(metadata, past=past), forced)
 
 
 def leaves_out(past: Sequence[int], ring: RingValue, older: RingValue) -> bool:
-    """True if `ring`, which has this `past`, does not descend from `older`.
+    """True if `ring` does not descend from `older`. `past` holds the digests of the predecessors of `ring`.
 
-    Returns False if that cannot be known: `older` is too old, or has no past itself (a migration may have changed its
-    digest).
+    Also returns False if the answer is unknown. That happens if `past` does not reach back to `older`, or if `older`
+    lists no predecessors itself, because an upgrade may then have changed its digest.
     """
     near = ring.forced == older.forced and 0 < ring.version - older.version <= len(past)
     return near and older.id.digest not in past and bool(of_value(older).past)
@@ -289,7 +298,8 @@ def without_secrets(value: RingValue) -> RingValue:
 
 
 def without_newer_secrets(value: RingValue) -> RingValue:
-    """Return `value` for a node that has left the cluster. Such a node must not learn the new secret of a rotation."""
+    """Return the ring `value` for a node that has left the cluster: during a secret rotation, without the new
+    secret."""
     metadata = of_value(value)
     if len(metadata.secrets) < 2:
         return value
@@ -307,10 +317,10 @@ def _check_tables(metadata: ClusterMetadata) -> None:
 
 
 def of_another_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, str]) -> RingValue:
-    """Turn `value` into the ring of a separate cluster, with the id `cluster_id` and derived secrets.
+    """Turn the ring `value` into that of a separate cluster with the id `cluster_id`, for `quorate detach`.
 
-    `peers` gives new peer addresses by member name. The result is deterministic, so all copied stores get the same
-    ring. Raises `CallerError` or `PeerError`.
+    The new secrets are derived from the old ones, and `peers` gives new peer addresses by member name. The result is
+    deterministic, so every node of the new cluster computes the same ring. Raises `CallerError` or `PeerError`.
     """
     metadata = of_value(value)
     unknown = sorted(set(peers) - {member.name for member in metadata.ring.members})

@@ -1,7 +1,7 @@
 """Finds out whether certain members are running, by asking every reachable member to probe them.
 
-An operator who declares a member lost may have mistyped its name, or may be on the wrong side of a network partition.
-One node's opinion cannot rule out the latter.
+An operator who declares a member lost may have mistyped its name, or may be on the wrong side of a network partition. A
+probe from one node is not enough, because only that node's link to the member may be down.
 """
 
 from __future__ import annotations
@@ -23,13 +23,16 @@ PROBE_TIMEOUT_MS: Final = 700
 TIMEOUT_MS: Final = 1_200
 
 Present = dict[int, list[int]]
-"""For each member that answered a probe, the members that it answered."""
+"""Maps each probed member that is running to the members whose probes it answered."""
 
 
 def find_reachable(
     ports: Ports, view: NodeView, peers: Peers, members: Collection[int], done: Callable[[Present, int], None]
 ) -> None:
-    """Probe `members` from every node. Calls `done` with the result and the number of nodes that tried."""
+    """Have this node and all its other peers probe `members`.
+
+    Calls `done` with the members that answered, and the number of nodes that took part in probing.
+    """
     present: Present = {}
     tried = 0
     left = 2

@@ -3,13 +3,15 @@
 Each region is a ring of its own, with its own owner for every partition. So a node that joins or leaves moves data only
 within its region. A cluster whose members name no region has exactly one.
 
-A region stores a bucket once it has n nodes. With fewer, one failure would stop its writes, so the clients of a smaller
-region use the first region that stores the bucket. A bucket that names its regions is stored only there.
+A region stores a bucket only if it has at least n nodes, since with fewer, one failure would stop its writes. The
+clients of a smaller region use the first region that stores the bucket. A bucket that names its regions is stored only
+there.
 
-A `conflicts=none` bucket is decided by a majority of the replicas in the regions that it names. If it names none, the
-first region decides, and the others keep non-voting copies.
+Each write to a `conflicts=none` bucket is *decided* by a majority of the replicas in the regions that the bucket names.
+If it names none, the first region decides, and the others keep non-voting copies.
 
-A *side* is the ring before or after a change (a *plan*). Each side has its own order of regions, and so its own first.
+A *side* is the ring before or after a change (a *plan*). Each side orders its regions itself, so the two sides may have
+different first regions.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ def owners_by_region(side: Ring | Side) -> dict[str, list[int]]:
 
 
 def regions_of(ring: Ring) -> list[str]:
-    """Return the names of all regions. A region's index here is its bit in a set of regions."""
+    """Return the names of all regions. Sets of regions are stored as bits, and bit i stands for item i of this list."""
     transition = ring.transition if isinstance(ring, StagedRing) else None
     if transition is None:
         return list(owners_by_region(ring))
@@ -98,7 +100,10 @@ def check_regions(members: Sequence[Member]) -> None:
 
 
 def bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
-    """Return the bit set of the `regions` that store a bucket, or `ALL`."""
+    """Return the `regions` that a bucket's properties select, as a bit set. `ALL` means every region.
+
+    For a `conflicts=none` bucket, these are the deciding regions. If there are several, the flag `TOGETHER` is set.
+    """
     if len(regions) == 1:
         return ALL
     named = properties.region_names
@@ -109,7 +114,10 @@ def bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
 
 
 def deciding_bits(properties: BucketProperties, side: Collection[str], regions: Sequence[str]) -> int:
-    """Return the bit set of the `regions` that decide a `conflicts=none` bucket. `side` gives their order."""
+    """Return the bit set of the `regions` that decide a `conflicts=none` bucket on one side of a plan.
+
+    `side` lists the regions of that side in order. If the bucket names none of them, the first one decides.
+    """
     if len(regions) == 1:
         return ALL
     named = properties.region_names
@@ -124,9 +132,10 @@ def with_first(side: Side, region: str) -> Side:
 
 
 def regions_keeping(sizes: Mapping[str, int], regions: Sequence[str], n: int, bits: int = ALL) -> list[str]:
-    """Return the regions that store buckets with `n` replicas and the bit set `bits`. There is always at least one.
+    """Return the regions that store a bucket with `n` replicas whose properties select the regions in `bits`.
 
-    `sizes` comes from `sizes_of`, and `regions` from `regions_of`.
+    These are the selected regions with at least `n` members, or else the first selected one. `sizes` comes from
+    `sizes_of`, and `regions` from `regions_of`.
     """
     here = [region for region in sizes if region in regions]
     if len(here) == 1:
@@ -138,7 +147,10 @@ def regions_keeping(sizes: Mapping[str, int], regions: Sequence[str], n: int, bi
 
 
 class ListsTogether:
-    """Interleaves the preference lists of several regions: each region's first replica, then each second, and so on."""
+    """The preference lists of several regions that vote as one group, interleaved.
+
+    The order is the first replica of every region, then the second replica of every region, and so on.
+    """
 
     def __init__(self, lists: Sequence[PreferenceLists]) -> None:
         self._lists = lists
@@ -176,19 +188,24 @@ class RegionalLists:
         return region in self._sizes
 
     def keeping(self, n: int, bits: int = ALL) -> list[str]:
-        """Return the result of `regions_keeping` for this side, cached."""
+        """Return the regions that store a bucket with `n` replicas and the region set `bits` (`regions_keeping`)."""
         found = self._keeping.get((n, bits))
         if found is None:
             found = self._keeping[n, bits] = regions_keeping(self._sizes, self._regions, n, bits)
         return found
 
     def copying(self, n: int, bits: int) -> list[str]:
-        """Return the regions that keep non-voting copies: those with `n` members that do not decide the bucket."""
+        """Return the regions that keep non-voting copies: those with at least `n` members that do not decide the
+        bucket."""
         deciding = self.keeping(n, bits)
         return [region for region, size in self._sizes.items() if size >= n and region not in deciding]
 
     def serving(self, region: str, n: int, bits: int = ALL) -> PreferenceLists | ListsTogether:
-        """Return the lists for clients in `region`: its own if it stores the bucket, else the first that does."""
+        """Return the preference lists that the clients in `region` use for a bucket.
+
+        These are the region's own if it stores the bucket, or else those of the first region that does. Regions that
+        vote as one group share combined lists.
+        """
         keeping = self.keeping(n, bits)
         if bits & TOGETHER:
             return ListsTogether([self.of(one) for one in keeping])

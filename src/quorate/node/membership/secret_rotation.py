@@ -1,4 +1,4 @@
-"""Rotates the cluster's pair of secrets (`secrets`) without downtime, in two ring decisions.
+"""Replaces the cluster's pair of secrets (`secrets`) without downtime, in two steps that are each decided by Paxos.
 
     begin    members accept a new pair of secrets as well as the old one
     finish   members stop accepting the old pair

@@ -1,14 +1,14 @@
 """The cluster's two secrets, and what each allows.
 
 - The *cluster secret* is in the configuration of new nodes. It only lets a node ask to join.
-- The *membership key* is random, and operators never handle it. It travels with the ring, which only members receive in
-  full. It lets a node read, write and vote.
+- The *membership key* is random, and operators never handle it. It is stored in the ring, and sent only to members. It
+  lets a node read, write and vote.
 
-So a leaked configuration file gives no access to data. The two form a pair, and are rotated together
+So a leaked configuration file gives no access to data. The two form a *pair*, and are rotated together
 (`secret_rotation`).
 
-A candidate's id is derived from a public key, and it must prove that it holds the private key. Otherwise anyone with
-the cluster secret could ask under a member's id, and receive the membership key.
+The id of a joining node is derived from a public key, and the node must prove that it holds the private key. Otherwise
+anyone with the cluster secret could claim a member's id, and receive the membership key.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class ClusterSecret(msgspec.Struct, frozen=True):
         return "ClusterSecret(…)"
 
     def derived(self, purpose: str) -> ClusterSecret:
-        """Return a pair that is derived from this one for `purpose`, and does not reveal it."""
+        """Return a new pair, hashed from this pair and `purpose`. The original cannot be recovered from the result."""
         return ClusterSecret(_derived(purpose, self.secret), _derived(purpose, self.membership_key))
 
 
@@ -51,7 +51,7 @@ def id_of_key(key: str) -> str:
 
 
 def newest(secrets: Sequence[ClusterSecret]) -> ClusterSecret | None:
-    """Return the pair that remains when a rotation ends."""
+    """Return the newest pair of secrets, which is the one that remains after a rotation. None if there is none."""
     return secrets[-1] if secrets else None
 
 

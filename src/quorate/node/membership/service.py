@@ -30,12 +30,12 @@ from quorate.node.transactions.trace_survey import TraceSurvey
 from quorate.node.users.changes import UserChanges
 
 LINGER_MAX_MS: Final = 1_800_000.0
-"""How long a member that left through a plan may stay connected to hand over its hints. A member that was removed while
-unreachable may connect at any time."""
+"""How long a member that has left in an orderly way may stay connected to hand over its hints. No limit applies to a
+member that was removed while unreachable."""
 
 
 class RingService:
-    """Owns one node's ring consensus, plans, gossip, and changes to the cluster metadata."""
+    """Creates and connects one node's membership components: Paxos, gossip, data moves and the operator's commands."""
 
     def __init__(
         self,
@@ -53,13 +53,13 @@ class RingService:
         self.on_ring: list[Callable[[], None]] = []
         """Called in order after each switch to a newer ring, once this class's own components have handled it."""
         self._lingering: dict[int, float] = {}
-        """The former members that may still hand over data, each with the monotonic time until which it may."""
+        """Maps each recently removed member to the monotonic time until which it may connect to hand over data."""
         self._guests: list[int] = []
         """The former members that may connect: those in `_lingering`, and those removed while unreachable."""
         self._known = dict(node.view.names)
         """The members of the previous ring, to detect joins and departures."""
         self._secrets = node.view.metadata.secrets
-        """The secrets of the previous ring, to detect that one was dropped."""
+        """The cluster secrets in the previous ring, to detect when a rotation drops the old one."""
         self.decisions = decisions = RingDecisions(node)
         self._recovery = VoterRecovery(node)
         self.gossip = gossip = GossipRounds(
@@ -113,7 +113,7 @@ class RingService:
         self._emptied.look_again()
 
     def out_of_touch(self) -> str:
-        """Return advice for the operator if this node has moved and reaches no other member, or else ""."""
+        """Return advice for the operator if this node has a new address and reaches no other member, or else ""."""
         own = self._own
         others = self._view.other_numbers
         if not others or any(self._ports.transport.connected(number) for number in others):
@@ -126,9 +126,11 @@ class RingService:
         )
 
     def has_guests(self) -> bool:
-        """True if a former member may still hand over data. Tombstones must be kept until it has.
+        """True if a former member may still hand over data. Tombstones must be kept until then, or deleted keys could
+        return.
 
-        That holds while one is connected, and for `grace_ms` after one was removed while unreachable.
+        This is the case while a former member is connected, and for `grace_ms` after a member was removed while
+        unreachable.
         """
         since_ms = self._ports.clock.wall_ms() - self._ports.options.grace_ms
         removed_lately = any(gone.owes_since_ms > since_ms for gone in self._view.ring.departed)
@@ -144,7 +146,8 @@ class RingService:
                 self._peers.detector.forget(number)
                 self._peers.losses.forget(number)
                 self._lingering[number] = now_ms + LINGER_MAX_MS
-                self._rings.tell(number)  # The usual broadcast of a new ring reaches only current members.
+                # Send the removed member this ring explicitly: the usual broadcast reaches only current members.
+                self._rings.tell(number)
         self._storage.trees.buckets_changed()
         self._storage.registers.traced.on_ring()
         self._storage.withheld.on_ring()
@@ -166,9 +169,10 @@ class RingService:
         self.departure.on_ring()
 
     def _follow_members(self) -> None:
-        """Update the transport's members. If a secret was dropped, first disconnect all former members.
+        """Give the transport the new list of members. If a rotation dropped a secret, first disconnect all former
+        members.
 
-        They must authenticate again before they can receive a ring with the remaining secret.
+        A former member that has only the dropped secret then cannot reconnect, and so never receives the remaining one.
         """
         before, self._secrets = self._secrets, self._view.metadata.secrets
         if any(secret not in self._secrets for secret in before):

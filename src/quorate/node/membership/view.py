@@ -1,7 +1,7 @@
-"""Extends the paper's `ClusterView` with membership changes, regions, bucket epochs and changes of `conflicts`.
+"""Extends the paper's `ClusterView` with membership changes, regions, deleted buckets and changes of `conflicts`.
 
 `CurrentRing` calls `take_over` with each new version of the cluster metadata. The view also decides whether the node
-serves: its ring must be confirmed, and its clock must agree with those of the other hosts.
+*serves* requests: its ring must be known to be current, and its clock must agree with those of the other hosts.
 """
 
 from __future__ import annotations
@@ -32,17 +32,20 @@ class NodeView(ClusterView):
         self.wrong_clock = ""
         """Describes how this node's clock differs from those of the other hosts. Empty if it agrees with them."""
         self.awaits_members = False
-        """True while a possibly restored single-host store waits for members that it may not list (`CurrentRing`)."""
+        """True while the node waits for other hosts to connect before it serves. Its ring lists only one host, but may
+        come from a backup that predates the others (`current_ring`)."""
         self.region: str | None = None
         """This node's region. None until it becomes a member; until then it uses the first region."""
         self.drained_version = 0
-        """All transactions in buckets that were deleted at or before this ring version are finished."""
+        """Buckets deleted at or before this ring version have no unfinished transactions, so their records may be
+        discarded."""
         self.conflicts_version = 0
-        """The latest ring version in which this node saw a bucket enter or leave `conflicts=none`."""
+        """The latest ring version in which this node saw a bucket change to or from `conflicts=none`."""
         self.left_none_version = 0
-        """The latest ring version in which this node saw a bucket leave `conflicts=none`."""
+        """The latest ring version in which this node saw a bucket change from `conflicts=none` to another mode."""
         self.serving_version = 0
-        """The ring version at which this node last started to serve. It may have missed earlier changes."""
+        """The ring version at which this node last started to serve. It may not have seen the versions before that
+        one."""
         self.moved_version = 0
         """The latest ring version in which this node saw keys move to other replicas."""
         self._sides: list[Side] = []
@@ -50,7 +53,10 @@ class NodeView(ClusterView):
         self.take_over(metadata)
 
     def start_serving(self) -> None:
-        """Record that the ring is known to be current, and serve if the clock is right. Ignored if `awaits_members`."""
+        """Record that the ring is known to be current, and serve requests unless the clock is wrong.
+
+        Does nothing while the node still waits for other hosts to connect (`awaits_members`).
+        """
         if not self.awaits_members:
             self._knows_ring = True
             self._update_serves()
@@ -77,7 +83,8 @@ class NodeView(ClusterView):
         self.level = metadata.level
         self.bucket_epochs = metadata.bucket_epochs
         self.has_bucket_epochs = metadata.bucket_epochs.changed > 0
-        """True once any bucket has been deleted or replaced. Until then, every bucket is stored under its own name."""
+        """True once any bucket has been deleted or replaced. From then on, a bucket's name in storage may have a
+        suffix, its *epoch*, that separates its new contents from the old (`node.buckets.bucket_epochs`)."""
         self.read_ring = read_ring(ring)
         if self.is_member:
             self.region = region_of(ring, self._self_number)
@@ -91,14 +98,14 @@ class NodeView(ClusterView):
         self._drop_outdated_placements(list(quorums.values()))
         self.set_buckets(metadata.read_table(), quorums)
         self.converting = converted_bucket(metadata)
-        """The bucket (or `DEFAULTS`) whose `conflicts` is being changed with its data, or None."""
+        """The bucket (or `DEFAULTS`) whose records are being converted to another `conflicts` mode, or None."""
         self._begin_conversions(quorums)
         self._note_conflicts()
         self.has_registers = any(view.serialised for view in self._views.values())
         """True if any bucket has `conflicts=none`."""
 
     def _drop_outdated_placements(self, quorums: list[Quorum]) -> None:
-        """Keep the placements that the new ring leaves unchanged. That is all of them if only properties changed."""
+        """Drop the cached replica placements that the new ring changes, and update `moved_version` if keys move."""
         transition = self.ring.transition
         sides = [side_of(self.ring) if transition is None else transition.before]
         if transition is not None and self.joint.moves and not self.joint.connecting:
@@ -135,7 +142,7 @@ class NodeView(ClusterView):
                 _begin_conversion(view, quorums.get(name, usual))
 
     def _note_conflicts(self) -> None:
-        """Update `conflicts_version` and `left_none_version`."""
+        """Record the current ring version if any bucket has changed to or from `conflicts=none`."""
         usual = self._default_view.serialised
         now = {name: view.serialised for name, view in self._views.items() if view.serialised != usual}
         now[DEFAULTS] = usual
@@ -146,14 +153,15 @@ class NodeView(ClusterView):
             self.conflicts_version, self._serialised = self.version, now
 
     def bucket(self, bucket: bytes) -> BucketView:
-        """Return the view of a bucket, given its name with or without the epoch suffix (`bucket_epochs`)."""
+        """Return a bucket's view. The name may have the suffix that storage adds after a deletion or replacement."""
         view = self._views.get(bucket_name(bucket) if self.has_bucket_epochs else bucket)
         return self._default_view if view is None else view
 
     def listed(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> list[BucketView]:
-        """Return the views whose replicas a listing of `bucket` must ask.
+        """Return the bucket views that determine which replicas to ask when listing the keys of `bucket`.
 
-        For `ALL_BUCKETS`, that is one view for each placement and R among the buckets that match a pattern in `among`.
+        For `ALL_BUCKETS`, return one view for each combination of replica placement and R. If `among` has name
+        patterns, only matching buckets and the defaults count.
         """
         if bucket != ALL_BUCKETS:
             return [self.bucket(bucket)]
@@ -192,7 +200,10 @@ def _begin_conversion(view: BucketView, quorum: Quorum) -> None:
 
 
 def place(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -> Placement:
-    """Return the placement `joint` as the member `self_number` sees it. `regions` is `NodeView.region_of`."""
+    """Return the `Placement` that the member `self_number` uses for the partition described by `joint`.
+
+    `regions` maps each member to its region, and is empty if there is only one.
+    """
     placement = Placement(self_number, joint.read_replicas, joint.write_replicas, joint.fallbacks)
     placement.sides = joint.sides if joint.changing else ()
     placement.stores = joint.stores(self_number)
@@ -204,13 +215,15 @@ def place(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -
     read_regions = {regions.get(number) for number in joint.read_replicas}
     placement.spans_regions = len(read_regions) > 1
     placement.hands_over = joint.changing and len({regions.get(number) for number in joint.write_replicas}) > 1
-    # While the partition moves here from another region, no local node knows what a write would replace.
+    # Coordinate as a fallback only if reads go to this region. While a partition is still moving here, no local node
+    # has the versions that a write must replace.
     placement.may_act_as_fallback &= own in read_regions
     placement.neighbours = tuple([number for number in placement.other_write_replicas if regions[number] == own])
     if self_number in joint.copies:
         _place_copy(placement, joint, self_number)
     elif placement.stores:
-        # One anti-entropy partner in each other region is enough: the remaining replicas pair up likewise.
+        # Run anti-entropy with only one replica in each other region. The other local replicas pick theirs by position
+        # too.
         index = joint.write_replicas.index(self_number)
         far = [replicas[index % len(replicas)] for replicas in joint.far]
         given_up = [number for replicas in joint.given_up for number in replicas if number != self_number]
@@ -219,9 +232,11 @@ def place(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -
 
 
 def _place_copy(placement: Placement, joint: JointPlacement, self_number: int) -> None:
-    """Adjust `placement` for a node that keeps a non-voting copy of a `conflicts=none` bucket.
+    """Adjust `placement` for a node whose region keeps a copy of a `conflicts=none` bucket, but does not vote on
+    writes.
 
-    Its anti-entropy partners are its region's other copies, one member of each other region, and its bootstrap sources.
+    The node runs anti-entropy with the other copies in its region, one member of each other region, and the members
+    from which it bootstraps.
     """
     placement.neighbours = neighbours = tuple([number for number in joint.copies if number != self_number])
     elsewhere = [replicas for replicas in joint.far if self_number not in replicas]

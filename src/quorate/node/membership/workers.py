@@ -44,11 +44,13 @@ def split_worker_name(name: str) -> tuple[str, int] | None:
 
 
 def called(everybody: Sequence[N], name: str) -> list[N]:
-    """Return the nodes that an operator means by `name`, or an empty list.
+    """Return the nodes that an operator means by `name`, or an empty list. The first rule that matches applies:
 
-    That is the node with this name or id; or else the workers of the host with this name; or else the node or host
-    whose name adds a domain, such as quorate-1.example.com for quorate-1. Raises `CallerError` if `name` is ambiguous,
-    or if the workers are on different hosts.
+    1. The node with this name or id.
+    2. The workers of the host with this name.
+    3. The node or host whose name is `name` plus a domain, such as quorate-1.example.com for quorate-1.
+
+    Raises `CallerError` if `name` is ambiguous, or if the workers are on different hosts.
     """
     exact = [one for one in everybody if name in (one.name, one.id)]
     if exact:
@@ -68,7 +70,7 @@ def called(everybody: Sequence[N], name: str) -> list[N]:
 
 
 def by_host(everybody: Sequence[T], labels: Callable[[T], tuple[str, str]]) -> list[tuple[str, list[T]]]:
-    """Group the workers of each host, and return (name, nodes) for each such group and for each other node.
+    """Group the nodes by host: return (host's name, its workers), or (node's name, [node]) for a node that runs alone.
 
     Groups keep the order of `everybody`, and workers are sorted by index. `labels` returns a node's name and its
     `host`.

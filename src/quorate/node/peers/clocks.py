@@ -1,11 +1,11 @@
 """Compares this node's wall clock with those of its peers, and stops serving while it is wrong.
 
-A wrong clock expires values early or late, so a lock can get a second holder. Peers send their time with each
-introduction and each round of gossip. It is kept relative to the monotonic clock, so a step of this node's own wall
-clock shows at the next check.
+A wrong clock expires values early or late, so a lock can get a second holder. Peers send their time when they connect,
+and with each round of gossip. Each peer's time is stored relative to this node's monotonic clock, so a jump of this
+node's wall clock shows at the next check.
 
 A clock is wrong if a majority of the hosts agree with each other and not with it. Where no majority agrees, as between
-two hosts, the nodes only report the difference. If all clocks step together, as when a laptop wakes, each node stops
+two hosts, the nodes only report the difference. If all clocks jump together, as when a laptop wakes, each node stops
 until the next round of gossip.
 """
 
@@ -46,7 +46,9 @@ class Clocks:
             return
         is_first = member not in self._epochs_ms
         self._epochs_ms[member] = wall_ms - self._ports.clock.monotonic_ms()
-        if is_first:  # A node that starts with a wrong clock must stop before its peers use it.
+        # Check immediately, so that a node that starts with a wrong clock stops serving before its peers send it
+        # requests.
+        if is_first:
             self._check()
 
     def on_disconnected(self, member: int) -> None:
@@ -61,7 +63,11 @@ class Clocks:
         self._view.set_wrong_clock(wrong)
 
     def _judge(self) -> tuple[str, str]:
-        """Return why this clock is wrong, and a warning if clocks differ without a verdict. Either may be empty."""
+        """Return (error, warning), each of which may be empty.
+
+        The error says that this node's clock is wrong. The warning says that clocks differ, but no majority shows which
+        is right.
+        """
         offsets_ms, hosts = self._offsets_ms()
         skew_ms, needed = self._ports.options.clock_skew_max_ms, majority(hosts)
         far_ms = sorted([offset_ms for offset_ms in offsets_ms if abs(offset_ms) > skew_ms])
@@ -71,13 +77,15 @@ class Clocks:
         if agreeing >= needed or (offsets_ms and not far_ms):
             return "", ""
         if self._view.wrong_clock and len(offsets_ms) < hosts - 1:
-            return self._view.wrong_clock, ""  # A peer that is down or restarting does not correct this clock.
+            # Keep the earlier verdict while some hosts are missing. Losing a peer does not make this clock right.
+            return self._view.wrong_clock, ""
         return "", f"its clock is {_difference(far_ms[0])} that of another host. {_ADVICE}" if far_ms else ""
 
     def _offsets_ms(self) -> tuple[list[float], int]:
         """Return how far this clock is ahead of each other host that has sent its time, and the number of hosts.
 
-        Workers of a host share a clock, so they count once. If all members name the same host, each counts separately.
+        Members on one host share a clock, so they count once. But if all members have the same `host` label, each
+        counts as a host of its own.
         """
         members, clock = self._view.ring.members, self._ports.clock
         has_hosts = len({member.host for member in members}) > 1

@@ -1,17 +1,18 @@
 """The rules by which members detect that a store was restored from an older copy, or belongs to a copy of the cluster.
 
-Each start of a store begins an *incarnation*, numbered from the counter behind its actor ids
-(`dynamo.versions.epochs`). So the number only grows, and two copies of a store never share one. When two members
-connect, they exchange a `Greeting` with what each remembers of all others, and `judge` concludes:
+Each start of a store begins an *incarnation*. Its number comes from the counter behind the actor ids in the store's
+version vectors (`dynamo.versions.epochs`). So the number only grows, and two copies of a store never share one. When
+two members connect, each sends a `Greeting` with the incarnations of other members that it has met. `judge` concludes:
 
-- If the peer remembers an incarnation that this store does not, or a longer one, the store was restored from a backup.
-- If the peer has received more frames from the current incarnation than it has sent, the machine was restored together
-  with its memory.
+- If the peer remembers an incarnation of this store that the store does not, or remembers one as lasting longer, the
+  store was restored from a backup.
+- If the peer has received more frames (network messages) from this incarnation than this node has sent, the machine was
+  restored from a snapshot that includes its memory.
 - If the peer was in contact with a copy of some member while that member was connected here, the peer belongs to a copy
-  of the cluster. The two never merge.
+  of the cluster. The two clusters never merge.
 
 All times are durations on a monotonic clock, so a wrong wall clock cannot split a cluster. A peer whose current
-incarnation is already known here is never taken for part of a copy.
+incarnation is already known here is never judged to belong to a copy.
 
 One case goes undetected: two members are restored from copies that have met each other, while no other member is up.
 """
@@ -32,17 +33,18 @@ from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
 INCARNATIONS_MAX: Final = 32
 """The number of its own incarnations that a store remembers."""
 INCARNATIONS_MET_MAX: Final = 8
-"""How many incarnations of each peer are remembered. One is too few: a restored peer has forgotten its last."""
+"""How many incarnations of each peer a store remembers. Remembering only the latest would not do: it may be the
+restored one, and the proof of the restore is the one before it."""
 CONTACTS_MAX: Final = 64
-"""The most members that a greeting describes: the peer itself, and those most recently in contact."""
+"""The most members that a greeting describes. The receiver comes first, then those most recently in contact."""
 AGE_SLACK_MS: Final = 120_000
-"""How far a store may underestimate an incarnation's duration. It saves that once a minute, and a crash can lose 30 s
-more."""
+"""How far a store may underestimate how long an incarnation lasted. The duration is saved once a minute, and a crash
+can lose another 30 s of writes."""
 COEXISTENCE_MS: Final = 15_000
-"""Two incarnations of a member that overlapped for longer than this are separate copies.
+"""If two incarnations of a member seem to have run at the same time for longer than this, they are separate copies.
 
-A plain restart can appear to overlap briefly: 1.5 s until a connection counts as dead, and 7.5 s more if the observer
-was stalled.
+A plain restart can look like a brief overlap. The old connection counts as alive for 1.5 s, and for 7.5 s more if the
+observing node was stalled.
 """
 DURATION_MAX_MS: Final = 2**48
 
@@ -58,11 +60,12 @@ class Contact(msgspec.Struct, array_like=True, frozen=True, gc=False):
     frames: Count = 0
     """The number of frames received from that incarnation."""
     since_ms: DurationMs = 0
-    """The time since the store first met that incarnation, or 0 if that was before its own last start."""
+    """How long ago this node first met that incarnation. 0 if they have not met since this node last started."""
     last_ms: DurationMs = 0
-    """The time since the two were last connected, or 0 if they are connected now."""
+    """How long ago this node was last connected to the member, or 0 if it is connected now."""
     disk: Epoch = 0
-    """The first incarnation on the member's disk. Copies of a disk have the same value."""
+    """The number of the member's very first incarnation. It identifies the member's disk, and all copies of that
+    disk."""
 
 
 class Greeting(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -72,11 +75,12 @@ class Greeting(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How long the sender has been running without a stall or a jump of its clock."""
     contacts: Annotated[dict[Number, Contact], msgspec.Meta(max_length=CONTACTS_MAX)]
     met: Annotated[list[Epoch], msgspec.Meta(max_length=INCARNATIONS_MET_MAX)] = []
-    """The receiver's latest incarnations that the sender has met, ascending."""
+    """The most recent incarnations of the receiver that the sender has met, ascending."""
     lasted_ms: Count = 0
     """The total time for which the sender was connected to the last incarnation in `met`."""
     disk: Epoch = 0
-    """The first incarnation of the sender's store."""
+    """The number of the sender's very first incarnation. It identifies the sender's disk, and all copies of that
+    disk."""
 
 
 class Own(msgspec.Struct, frozen=True, gc=False):
@@ -88,7 +92,7 @@ class Own(msgspec.Struct, frozen=True, gc=False):
     age_ms: int
     contacts: Mapping[int, Contact]
     connected: bool
-    """True if any member other than the greeting peer is connected."""
+    """True if this node is connected to any member other than the one whose greeting is being judged."""
     former_age_ms: int = -1
     """How long this store's previous incarnation lasted according to its disk, or -1 if unknown."""
     disk: int = 0
@@ -98,7 +102,7 @@ class Verdict(IntEnum):
     """The conclusion that `judge` draws from a peer's greeting."""
 
     FINE = 0
-    """The peer remembers no incarnation of this store that the store itself does not."""
+    """The peer's memory of this store matches the store's own history."""
     VISITED = 1
     """The peer has been connected to a copy of this store, and this store is the original."""
     SET_BACK = 2
@@ -127,12 +131,16 @@ def decode_greeting(encoded: bytes) -> Greeting:
         raise PeerError(f"a greeting is malformed, or out of bounds: {error}") from error
     if max(greeting.met, default=0) <= EPOCH_GIVEN_MAX:
         return greeting
-    # Drop impossible incarnations, but keep the peer: it may only be repeating what another node told it.
+    # Drop incarnation numbers that are impossibly high. Do not reject the greeting: the sender may have received them
+    # from a faulty node.
     return replace(greeting, met=[incarnation for incarnation in greeting.met if incarnation <= EPOCH_GIVEN_MAX])
 
 
 def judge(own: Own, peer: int, incarnation: int, greeting: Greeting, sent: int) -> Verdict:
-    """Judge the greeting of `peer`, now in `incarnation`. `sent` counts the frames sent to it by this process."""
+    """Return what the greeting of `peer` reveals about restored or copied stores.
+
+    `incarnation` is the peer's current one. `sent` is the number of frames that this process has sent to the peer.
+    """
     present = own.incarnations[-1]
     about_us = greeting.contacts.get(own.number)
     if about_us is not None and about_us.incarnation == present and about_us.frames > sent:
@@ -153,18 +161,21 @@ def judge(own: Own, peer: int, incarnation: int, greeting: Greeting, sent: int) 
 
 
 def _outlasted(own: Own, greeting: Greeting) -> bool:
-    """True if the peer was connected to this store's previous incarnation for longer than the disk records."""
+    """True if the peer remembers this store's previous incarnation as lasting longer than the store itself recorded.
+
+    The store is then a copy that was taken during that incarnation.
+    """
     if own.former_age_ms < 0 or greeting.met[-1:] != own.incarnations[-2:-1]:
         return False
-    slack_ms = AGE_SLACK_MS + greeting.lasted_ms // 1000  # Clocks drift.
+    slack_ms = AGE_SLACK_MS + greeting.lasted_ms // 1000  # Allow 0.1% more, because the two nodes' clocks drift.
     return greeting.lasted_ms > own.former_age_ms + slack_ms
 
 
 def _is_alien(own: Own, peer: int, incarnation: int, greeting: Greeting) -> bool:
-    """True if the peer has seen a copy of some member's store while this node was in contact with the original.
+    """True if the peer was in contact with one copy of some member's store while this node was in contact with another.
 
-    Stores that began on different disks are not copies: an empty node was given the name of an unreachable member, and
-    that member has returned.
+    Two stores that began on different disks do not count as copies. That happens when an empty node takes over the name
+    of an unreachable member, and the member later returns.
     """
     ours = {**own.contacts, own.number: Contact(own.incarnations[-1], since_ms=own.age_ms, disk=own.disk)}
     others = {**greeting.contacts, peer: Contact(incarnation, since_ms=greeting.age_ms, disk=greeting.disk)}

@@ -1,11 +1,11 @@
 """Introductions: two nodes describe their stores to each other before either uses the other.
 
-The handshake proves who a peer is, but its store may be empty or out of date. So each side sends an `Introduction`, and
-a member counts as connected only once it has answered. Reads, writes, hints and repair all wait for that. Messages
-about the ring do not, because a node may need them to learn who its peers are.
+The handshake proves who a peer is, but the peer's store may be empty or out of date. So each side sends an
+`Introduction`, and a member counts as connected only once it has answered. Reads, writes, hints and repair all wait for
+that answer. Messages about the ring do not wait, because a node may need them to learn who its peers are.
 
-A lost introduction is repeated for as long as the connection lasts. The answer is also the first measurement of the
-peer's distance.
+An unanswered introduction is repeated for as long as the connection lasts. The answer also gives the first measurement
+of the round-trip time to the peer.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from quorate.node.peers.messages import Introduction, IntroductionReply, StoreSt
 
 FIRST_TIMEOUT_MS: Final = 500
 TIMEOUT_MAX_MS: Final = 8_000
-"""The timeout doubles with each attempt, up to this limit, so that a slow peer is heard eventually."""
+"""An introduction's timeout doubles with each attempt, up to this limit, so that even a slow peer can answer in
+time."""
 RETRY_DELAY_MS: Final = 50.0
 """The delay before another attempt if the introduction could not be sent at all."""
 
@@ -41,7 +42,7 @@ class Introductions:
         self._round_of: dict[int, int] = {}
         """For each peer, the serial number of the introduction that is under way."""
         self.on_state: list[Callable[[int, StoreState], None]] = []
-        """Called in order with each peer and the state of its store, before that peer counts as connected."""
+        """Callbacks that receive a peer's number and the state of its store, before that peer counts as connected."""
 
     def begin(self, member: int) -> None:
         """Introduce this node to `member`, which has just connected or joined."""

@@ -1,20 +1,21 @@
 """Records the *incarnations* (starts) of this store and of its peers, to detect a store restored from an older copy.
 
-A restored store has forgotten actor ids that it used, and Paxos votes that it cast. Often the machine can tell
-(`base.ports.Witness`). If it cannot, the peers can, because each durably records the incarnations that it has met
-(`incarnations`). A store that may have been restored therefore:
+A restored store has forgotten Paxos votes that it cast, and counters that it issued under its *actor ids* in version
+vectors. Often the node detects the restore itself (`base.ports.Witness`). Otherwise its peers do: each durably records
+the incarnations that it has met, and reports them in a *greeting* when it connects (`incarnations`). A store that may
+have been restored therefore:
 
 - serves once any peer is connected, or after `PATIENCE_MS` without one. The transport refuses a copy that runs beside
   its original.
-- reuses its actor ids once more than half of the other members know of no later incarnation. A later incarnation that
-  had done so would be known to one of them. Until then, each key that it writes gets a new actor.
+- reuses its actor ids once more than half of the other members know of no later incarnation. If a later incarnation had
+  reused the ids, one of those members would have met it. Until then, each key that it writes gets a new actor.
 - votes once a majority, including itself, has known of no later incarnation for `SETTLED_MS`. Only members that were
   connected when its disk was last written count, unless all voters agree.
 
-If a peer does know a later incarnation, the store was restored. It then takes new actors, treats its votes as lost, and
-bootstraps before it answers reads.
+If a peer does know a later incarnation, the store was restored. It then uses new actor ids, treats its votes as lost,
+and copies its data from the other replicas before it answers reads.
 
-An incarnation is on disk before it creates an actor id, and a peer's is on disk before any of its messages is handled.
+The store saves its own incarnation before it creates an actor id, and a peer's before it handles that peer's messages.
 """
 
 from __future__ import annotations
@@ -55,16 +56,19 @@ INCARNATIONS_KEY: Final = b"incarnations"
 PATIENCE_MS: Final = 5_000.0
 NEVER: Final = -1.0
 RECENT_MS: Final = 10_000.0
-"""A member that disconnected this recently still counts as connected: a clean stop closes connections first."""
+"""A member that disconnected this recently is still saved as connected. Otherwise a clean shutdown, which closes its
+connections first, would save no members at all."""
 RIVAL_TIMEOUT_MS: Final = 4_000.0
 """How long a connected member has to answer when a second process with its identity connects."""
 LOOK_INTERVAL_MS: Final = 5_000.0
 LOOKS_PER_SAVE: Final = 12
 GAP_MAX_MS: Final = 2_500.0
-"""A timer delay or wall clock jump above this means that the process or its machine was suspended."""
+"""If a timer is this late, or the wall clock jumps this far, the process or its machine is assumed to have been
+suspended."""
 assert LOOK_INTERVAL_MS + GAP_MAX_MS + PEER_SILENCE_TIMEOUT_MS < COEXISTENCE_MS
 SETTLED_MS: Final = 5_000.0
-"""How long a possibly restored store waits before it votes. Peers refuse a copy of a running store sooner."""
+"""How long a possibly restored store waits before it votes. If it is a copy of a running store, the peers refuse it
+within this time."""
 
 
 ALIEN: Final = (
@@ -75,19 +79,19 @@ RESUMED: Final = "the machine was set back together with its memory: the node be
 
 
 class _StoredIncarnations(msgspec.Struct, array_like=True):
-    """The stored record of incarnations."""
+    """What a store keeps on disk about its own incarnations and those of its peers."""
 
     incarnations: list[int]
     """This store's incarnations, ascending."""
     met: dict[int, tuple[list[int], int, int, int]]
-    """For each member: its latest incarnations (ascending), the frames received from the last one, the time connected
-    to it, and the first incarnation on its disk."""
+    """For each member, a tuple of: its latest incarnations (ascending), the number of frames received from the last
+    one, the total time connected to the last one, and the member's very first incarnation."""
     age_ms: int = -1
     """How long this store's latest incarnation had lasted when the record was saved."""
     recent: list[int] = []
     """The members that were connected when the record was saved, or shortly before."""
     disk: int = 0
-    """The first incarnation of this store."""
+    """This store's very first incarnation. It identifies the disk, and all copies of that disk."""
 
 
 class _Known:
@@ -109,15 +113,18 @@ class _Known:
         self.incarnations = incarnations
         """The member's latest incarnations, ascending."""
         self.disk = disk
-        """The first incarnation on the member's disk."""
+        """The member's very first incarnation. It identifies the member's disk, and all copies of that disk."""
         self.frames = frames
-        """The frames received from its latest incarnation before `met_ms`."""
+        """The number of frames received from the member's latest incarnation before the time `met_ms`."""
         self.received = 0
-        """The transport's count of frames from the member at `met_ms`."""
+        """The transport's count of frames from the member at the time `met_ms`. Later frames are counted from this
+        baseline."""
         self.lasted_ms = lasted_ms
-        """The total duration of all closed connections to its latest incarnation."""
+        """The total duration of all past connections to the member's latest incarnation, without the current
+        connection."""
         self.met_ms = self.joined_ms = self.left_ms = NEVER
-        """When this process first met that incarnation, last connected to it, and last lost it (monotonic)."""
+        """The monotonic times at which this process first met the member's latest incarnation, last connected to it,
+        and last disconnected from it."""
         self.connected = False
 
     def lasted_until(self, now_ms: float) -> int:
@@ -145,7 +152,8 @@ class Incarnations:
         self._clocks = (self._began_ms, node.ports.clock.wall_ms())
         """The monotonic clock and the wall clock at the last check."""
         self._looks = 0
-        raw = load_whole(node.ports.engine, INCARNATIONS_KEY)  # If it is damaged, rely on what the peers remember.
+        # A damaged record is treated as missing. The peers still remember this store's incarnations.
+        raw = load_whole(node.ports.engine, INCARNATIONS_KEY)
         stored = self._last = (
             _StoredIncarnations([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_StoredIncarnations)
         )
@@ -155,9 +163,11 @@ class Incarnations:
         self.on_restarted: Callable[[], None] = lambda: None
         """Called when a peer has a new incarnation, and has therefore lost whatever it kept only in memory."""
         self._attested: dict[int, bool] = {}
-        """For each member that has sent a greeting, whether it knows of no later incarnation of this store."""
+        """Maps each member that has sent a greeting to True if that member knows of no later incarnation of this
+        store."""
         self._votes_attested = not node.view.other_numbers
-        """True if, at the last check, enough members knew of no later incarnation for this node to vote."""
+        """True if the previous check found that enough members know of no later incarnation. Voting needs two such
+        checks."""
         self._recent = stored.recent
         self._save()
 
@@ -175,7 +185,7 @@ class Incarnations:
             self._ports.scheduler.call_later(PATIENCE_MS, self._serve)
 
     def stop(self) -> None:
-        """Save the counts of frames and the durations."""
+        """Save the record of incarnations at shutdown, with the latest message counts and durations."""
         self._note(always=True)
 
     # --- connections ---
@@ -194,7 +204,10 @@ class Incarnations:
         return encode_greeting(greeting)
 
     def on_greeting(self, member: int, incarnation: int, encoded: bytes) -> str:
-        """Judge the greeting of `member`, and act on it. Returns the reason to refuse it, or "". Raises `PeerError`."""
+        """Check the greeting of `member` for signs of a restored or copied store, and act on them.
+
+        Returns the reason to refuse the connection, or "". Raises `PeerError` if the greeting is malformed.
+        """
         greeting = decode_greeting(encoded)
         if not 0 <= incarnation <= EPOCH_MASK:
             raise PeerError(f"member {member} says that its store is in incarnation {incarnation}, which none can be")
@@ -219,7 +232,8 @@ class Incarnations:
         return ""
 
     def ask(self, member: int, answered: Callable[[bool], None]) -> None:
-        """Probe `member`, because a second process with its identity has connected."""
+        """Check whether the connected `member` still answers, because a second process with its identity has
+        connected."""
         ask(self._peers, [member], Probe, RIVAL_TIMEOUT_MS, lambda answers: answered(member in answers))
 
     def on_connected(self, member: int) -> None:
@@ -239,12 +253,14 @@ class Incarnations:
     # --- inside ---
 
     def _serve(self) -> None:
-        """Serve if the store only may have been restored. If it certainly was, `voter_recovery` decides when."""
+        """Start serving if a restore of this store is merely suspected. After a proven one, `voter_recovery` decides
+        when."""
         if self._rings.doubted:
             self._view.start_serving()
 
     def _meet(self, member: int, incarnation: int, disk: int) -> None:
-        """Record that `member` is in this `incarnation`, on this `disk`."""
+        """Record that `member` is in this `incarnation`. `disk` is its very first incarnation, which identifies its
+        disk."""
         known = self._known.get(member)
         if known is None or known.incarnation != incarnation:
             if known is not None:
@@ -278,7 +294,11 @@ class Incarnations:
         self._ports.scheduler.call_later(SETTLED_MS, self._look_at_votes)
 
     def _set_back(self, member: int, met: list[int]) -> None:
-        """Handle proof that this store was restored: `member` has `met` an incarnation that the store lacks."""
+        """Handle proof that this store was restored from an older copy.
+
+        `met` lists the incarnations of this store that `member` remembers, and the store has forgotten some of that
+        history.
+        """
         self._ports.count("former_incarnations_found")
         log.warning(
             "%s has been connected with a later state of this store: it was set back to a copy or a snapshot. Nothing"
@@ -292,7 +312,8 @@ class Incarnations:
         self._save()
 
     def _begin_anew(self, member: int, met: list[int]) -> None:
-        """Start a new incarnation without a restart, because this machine was restored together with its memory."""
+        """Start a new incarnation without a restart, because this machine was restored from a snapshot of its
+        memory."""
         self._ports.count("incarnations_begun_anew")
         log.warning(
             "%s remembers more of this process than the process itself: the machine was set back together with its"
@@ -305,7 +326,8 @@ class Incarnations:
         self._save()
 
     def _forget(self, met: list[int]) -> int:
-        """Treat this store's votes, actor ids and records as outdated. Returns the next unused incarnation number."""
+        """Stop trusting this store's Paxos votes, actor ids and data, after a restore. Returns a new incarnation
+        number."""
         self._attested.clear()
         self._last.age_ms = -1
         self._rings.forget()
@@ -334,14 +356,15 @@ class Incarnations:
         return known.frames + self._ports.transport.exchanged(member)[1] - known.received
 
     def _look(self) -> None:
-        """Periodically check the clocks, and save the record."""
+        """Periodically check whether this process was suspended, and save the record of incarnations if that is due."""
         self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._look)
         self._check_clocks()
         self._looks += 1
         self._note(always=self._looks % LOOKS_PER_SAVE == 0)
 
     def _check_clocks(self) -> None:
-        """Discard all contact times if this process was suspended or its clock has jumped.
+        """If this process was suspended or its clock has jumped, forget since when it has been in contact with each
+        peer.
 
         Otherwise a peer that restarted during the gap would look like a second copy that ran beside the first.
         """

@@ -1,7 +1,8 @@
 """Remembers when this node lost contact with each member, for as long as writes from that time may still arrive.
 
-A member that is cut off keeps accepting writes. Hints and anti-entropy can deliver them only while there is contact. So
-a loss expires after a total time *in contact*, however often that is interrupted.
+A member that is cut off keeps accepting writes. Hints and anti-entropy can deliver those writes only after contact
+returns. So each such event, a *loss*, is forgotten only once the member has been connected again for long enough.
+Separate periods of connection add up.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 LOSSES_MAX: Final = 64
-"""The most losses remembered for one member. Beyond that, the two closest are merged."""
+"""The most losses remembered for one member. Beyond that, the two that are closest in time are merged."""
 HANDOFF_MS_MIN: Final = 10_000
 
 
@@ -19,15 +20,16 @@ class Loss(NamedTuple):
     last_ms: int
     """The loss happened between the Unix times `first_ms` and `last_ms`."""
     awaits_hints: bool
-    """True if hints may still be on their way. Handoff is faster than writing, so it ends once the member has been back
-    for as long as it was away."""
+    """True if hints from the time without contact may still arrive. Hints are delivered faster than they were written,
+    so this ends once the member has been back for as long as it was away."""
 
 
 class _Entry(NamedTuple):
     first_ms: int
     last_ms: int
     absent: frozenset[int]
-    """The member itself, and all others that were out of contact then, for which it may hold hints."""
+    """The lost member, and all other members that were unreachable at that time. The lost member may hold hints for
+    them."""
     monotonic_ms: float
     earlier_contact_ms: float
 
@@ -43,7 +45,11 @@ class _Member:
 
 
 class LostContacts:
-    """Recent losses of contact, by member. Each is forgotten after `kept_ms` in contact. `now_ms` is monotonic."""
+    """The recent losses of contact with each member.
+
+    A loss is forgotten once the member has been connected for a total of `kept_ms`. All `now_ms` arguments are
+    monotonic.
+    """
 
     def __init__(self, kept_ms: int) -> None:
         self._kept_ms = kept_ms

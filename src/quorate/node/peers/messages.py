@@ -25,12 +25,13 @@ from quorate.node.tombstones.stamps import time_of
 
 
 class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Describes a node's store in its introduction. New fields go at the end, with defaults."""
+    """What a node tells a newly connected peer about its store. New fields go at the end, with defaults."""
 
     empty: bool
     """True if the store holds no record and no hint."""
     stamps: Annotated[dict[Partition, tuple[Hash, Hash]], Meta(max_length=SLOTS)] = {}
-    """By partition: the latest tombstone removal that the store confirmed, and knows of (`tombstones.stamps`)."""
+    """For each partition, two numbers that identify garbage collections of tombstones: the last one that this store
+    agreed to, and the last one that it knows of. They reveal a store that missed one (`node.tombstones.stamps`)."""
     keeps_hints_for: Numbers = []
     """The members for which the node holds hints."""
     ring_version: Count = 0
@@ -54,7 +55,7 @@ class IntroductionReply(PeerMessage, frozen=True, tag=49):
 
 
 class Introduction(PeerMessage, frozen=True, tag=48):
-    """The first request on every connection, in each direction (`introductions`)."""
+    """Describes the sender's store. Each side sends this as its first request on a connection (`introductions`)."""
 
     id: Count
     state: StoreState

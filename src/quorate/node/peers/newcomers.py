@@ -1,11 +1,12 @@
 """Restricts *newcomers*: connected peers that are not in this node's ring, and claim to belong to a newer one.
 
-A newcomer has the cluster's membership key, but so has any former member, or anyone who has read a member's disk. So it
-can read and write nothing until this node's ring contains it. Its requests are queued if they name a newer ring, and
-dropped otherwise.
+A newcomer has proved that it holds the secret that members share. But so could any former member, or anyone who has
+read a member's disk. So a newcomer can read and write nothing until this node's ring contains it. Its requests are
+queued if they name a newer ring, and dropped otherwise.
 
-A ring that a newcomer sends is accepted only if this node cannot reach a majority of its voters. Any such majority has
-the newer ring itself. Without one, the node may have been away so long that only newcomers are left.
+This node normally learns a newer ring from the Paxos voters of its own ring, since any majority of them includes one
+that knows it. It accepts a ring from a newcomer only if it cannot reach such a majority. The node may then have been
+away so long that only newcomers are left.
 """
 
 from __future__ import annotations
@@ -45,7 +46,8 @@ class Newcomers:
     """Filters the messages of peers that are not in this node's ring yet."""
 
     def __init__(self, node: NodeContext, introduce: Callable[[int], None]) -> None:
-        """`introduce(member)` starts the introduction to a peer that has become a member."""
+        """`introduce(member)` starts the exchange of store descriptions (`introductions`) with a peer that has
+        joined."""
         self._introduce = introduce
         self._ports = node.ports
         self._rings = node.rings
@@ -72,7 +74,8 @@ class Newcomers:
         self._introduce(member)
 
     def on_ring(self) -> None:
-        """Lift the restrictions on newcomers that have already left again, because they may have data to hand over."""
+        """Lift the restrictions on newcomers that the new ring lists as former members. They may have data to hand
+        over."""
         for gone in self._rings.view.ring.departed:
             self._dispatch.newcomers.pop(gone.number, None)
             self._introductions.pop(gone.number, None)
@@ -96,7 +99,7 @@ class Newcomers:
     def _can_find_out(self) -> bool:
         """True if a majority of the voters is reachable, so that one of them must know of any newer ring.
 
-        A node that is alone in its ring cannot rely on itself, because its store may be an older copy.
+        False if this node is the only voter: its store may be an old backup that lacks the newer ring.
         """
         chain, connected = self._rings.chain, self._ports.transport.connected
         voters = chain.ring.voters

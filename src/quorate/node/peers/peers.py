@@ -27,21 +27,27 @@ class NodePeers(Peers):
         self._lost: set[int] = set()
         """The disconnected members that may hold writes for this node. A member that was never connected holds none."""
         self._suspected: set[int] = set()
-        """The members that the failure detector suspects, and that `lost_contact_ms` already accounts for."""
+        """The members that the failure detector suspects, and whose loss has already been recorded in
+        `lost_contact_ms`."""
         self.lost_contact_ms = 0
-        """When (Unix milliseconds) a connection last ended, or a write found a newly suspected replica."""
+        """When (Unix ms) this node last lost contact with a member: a connection ended, or a write found that the
+        failure detector had begun to suspect a replica."""
         self.losses = LostContacts(EXPIRED_KEPT_MS)
-        for member in view.other_numbers:  # Any of them may have been cut off before this node started.
+        # Record a loss of contact with every member, since any of them may have been cut off before this node started.
+        for member in view.other_numbers:
             self.losses.on_lost(member, (0, ports.clock.wall_ms()), (), ports.clock.monotonic_ms())
         self.contact_changed_ms = ports.clock.wall_ms()
         """When (Unix ms) this node last started, stalled, or gained or lost a peer. It may have missed writes then."""
         self.steady_since = 0
-        """The HLC time of the first write to a collection since `contact_changed_ms`, or 0 if there has been none."""
+        """The hybrid logical clock at this node's first write to a collection type since `contact_changed_ms`, or 0 if
+        none."""
 
     def apart_since_ms(self, members: tuple[int, ...], after_ms: int) -> int:
-        """Return the Unix time since which writes may be held up on other nodes, or 0 if none are.
+        """Return the Unix time since which other nodes may hold writes that this node has not seen, or 0 if they hold
+        none.
 
-        That state lasts while one of `members` is unusable, and for `after_ms` after a connection ends or returns.
+        Such writes are assumed to exist while one of `members` is unreachable, and for `after_ms` after a connection
+        ends or returns.
         """
         suspects = self.detector.suspects
         if self._suspected:
@@ -96,7 +102,8 @@ class NodePeers(Peers):
         self._apart_since_ms = self._apart_since_ms or clock.wall_ms()
 
     def _note_loss(self, members: list[int]) -> None:
-        """Record the loss of `members`. Each loss gets a later time than the last, even if the clock steps back."""
+        """Record the loss of contact with `members`. `lost_contact_ms` always increases, even if the clock steps
+        back."""
         self.lost_contact_ms = max(self._ports.clock.wall_ms(), self.lost_contact_ms + 1, self._apart_since_ms + 1)
         period, absent = (self.lost_contact_ms, self.lost_contact_ms), self._suspected.union(self.disconnected)
         for member in members:

@@ -1,8 +1,8 @@
 """Lets a node that shuts down finish the writes that other nodes have forwarded to it.
 
 A forwarded write without a reply has an unknown outcome, and cannot safely be repeated. So the node first tells its
-peers to use other replicas, and then probes them. A peer's answer to the probe arrives after its last forwarded
-request.
+peers to use other replicas, and then probes them. Messages arrive in order, so once a peer has answered the probe, all
+requests that it forwarded have arrived too.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import Stopping
 
 PATIENCE_MS: Final = 500
-"""How long to wait for the peers' answers, and then again for the requests in flight."""
+"""How long a stopping node waits for its peers to answer the probe. It then waits as long again for running
+requests."""
 LOOK_INTERVAL_MS: Final = 2
 AVOIDED_MS: Final = 5_000
 """A peer that is still connected this long after announcing its stop is used again."""
@@ -52,7 +53,7 @@ class OrderlyStop:
             await pause(self._ports, LOOK_INTERVAL_MS)
 
     def _on_stopping(self, member: int, message: Stopping, age_ms: float) -> None:
-        """Send no new requests to `member` until it reconnects. Requests in flight still wait for its replies."""
+        """Send no new requests to `member`, which is shutting down. Replies to earlier requests are still accepted."""
         if self._peers.connected(member):
             self._peers.on_disconnected(member, self._ports.clock.monotonic_ms())
             self._ports.scheduler.call_later(AVOIDED_MS, lambda: self._use_again(member))

@@ -1,9 +1,10 @@
 """Access keys, with which users sign requests to the DynamoDB API.
 
-Checking a signature requires its secret, but nodes store only hashes of passwords. So each stored hash yields one
-access key, which is valid as long as that password and reveals nothing about it. Backups contain the hashes, so the key
-also depends on the cluster's membership key, which backups lack. Rotating the cluster secret therefore replaces all
-access keys.
+To check a signature, a node needs the signing secret, but nodes store only hashes of passwords. So an access key is
+derived from each stored hash. The access key is valid as long as that password is, and reveals nothing about it.
+
+Backups contain the hashes. To keep a backup from revealing access keys, they also depend on the cluster's membership
+key (`node.membership.secrets`), which backups lack. Rotating the cluster's secrets therefore replaces all access keys.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Adds, changes and deletes users by a ring decision.
+"""Adds, changes and deletes users. They are stored with the ring, so each change is a ring version decided by Paxos.
 
 The reply is sent when all reachable members use the new ring, so a deleted user can no longer log in to any of them. A
 member that is cut off learns of the change when it reconnects.
@@ -35,7 +35,7 @@ class UserChanges:
         self._decisions = decisions
 
     def set(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:
-        """Add the user `name`, or apply `change` to it. A `password` is added to the user's valid ones."""
+        """Add the user `name`, or apply `change` to that user. A `password` is added beside the user's existing one."""
         self._change(lambda users: changed_users(users, name, change, password), reply)
 
     def delete(self, name: str, reply: Reply) -> None:
@@ -52,7 +52,7 @@ class UserChanges:
             return replace(present.next_version(), users=change(present.users))
 
         try:
-            # Reject an invalid change immediately, even if no majority is reachable.
+            # Try the change locally first, so that an invalid one is rejected even if no majority is reachable.
             changed(self._view.metadata)
         except CallerError as error:
             return Failure("caller", str(error))

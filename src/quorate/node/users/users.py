@@ -28,10 +28,10 @@ from quorate.base.ranges import Text
 DEFAULT_USER: Final = "default"
 ANY: Final = "*"
 NO_ADMIN: Final = " is no admin"
-"""Follows the user's name in every error about an action that is reserved for admins."""
+"""The text after the user's name in every error that refuses an action reserved for admins."""
 USERS_MAX: Final = 1_000
 PATTERNS_MAX: Final = 32
-"""The most buckets or prefixes in each of a user's two lists of rights."""
+"""The most bucket names or prefixes in a user's `read` list, and likewise in the `write` list."""
 PASSWORDS_MAX: Final = 2
 NAME_LENGTH_MAX: Final = 64
 SALT_BYTES: Final = 16
@@ -42,11 +42,12 @@ BUCKETS_REMEMBERED_MAX: Final = 1_024
 """An account caches its rights for up to this many buckets, and then clears the cache."""
 
 _N, _R, _P = 1 << 14, 8, 1
-"""The scrypt parameters that its author recommends for logins: 16 MiB, and about 60 ms of processor time."""
+"""The parameters that scrypt's author recommends for logins. One hash takes 16 MiB, and about 60 ms of processor
+time."""
 
 
 class PasswordHash(msgspec.Struct, frozen=True):
-    """A stored password. The salt also distinguishes a user's two passwords."""
+    """The salted hash of one password. The salt also serves to tell a user's two passwords apart."""
 
     kind: Literal["scrypt", "sha256"]
     salt: Annotated[bytes, msgspec.Meta(min_length=SALT_BYTES, max_length=SALT_BYTES)]
@@ -95,7 +96,10 @@ def matching_random(password: bytes, hashes: Sequence[PasswordHash]) -> Password
 
 
 def matching_slowly(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
-    """Return the scrypt hash in `hashes` that matches `password`, or None. Equally slow if there is no scrypt hash."""
+    """Return the scrypt hash in `hashes` that matches `password`, or None.
+
+    If there is no scrypt hash, a dummy is checked, so that the time taken does not reveal this.
+    """
     nothing = PasswordHash("scrypt", bytes(SALT_BYTES), b"")
     return _matching(password, [known for known in hashes if known.kind == "scrypt"] or [nothing], hash_slowly)
 
@@ -155,7 +159,8 @@ def without_passwords(users: Users) -> dict[str, User]:
 
 
 def users_document(users: Users) -> dict[str, Any]:
-    """Return the users as a document for operators. It shows only the number of valid passwords."""
+    """Return the users as a document for operators, with the number of each user's passwords in place of their
+    hashes."""
     return {
         name: {"admin": user.admin, "read": user.read, "write": user.write, "passwords": len(user.passwords)}
         for name, user in sorted(users.items())
@@ -216,15 +221,15 @@ class Account:
         may = self.everything or any(covers(pattern, bucket) for pattern in patterns)
         if len(judged) >= BUCKETS_REMEMBERED_MAX:
             judged.clear()
-        # Callers look up a key's prefix in this cache. A prefix that is not a valid bucket name means the default
-        # bucket, whatever the patterns cover, so it must not be cached.
+        # Cache only valid bucket names. Callers look up a key's raw prefix in this cache, and a key with an invalid
+        # prefix belongs to the default bucket, whose rights may differ.
         if is_bucket_name(bucket):
             judged[bucket] = may
         return may
 
 
 def covers(pattern: bytes, bucket: bytes) -> bool:
-    """True if a right, which is a name or a prefix with a `*`, includes this bucket."""
+    """True if `pattern`, which is a bucket name or a prefix followed by `*`, matches `bucket`."""
     return bucket.startswith(pattern[:-1]) if pattern.endswith(b"*") else bucket == pattern
 
 

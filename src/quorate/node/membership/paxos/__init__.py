@@ -4,8 +4,8 @@ Read `protocol` first. `acceptor` and `proposer` are the two Paxos roles, `ledge
 joins the three. `decisions` runs them on a node. `recovery`, `voting_rights` and `voter_recovery` let a node that has
 lost its disk vote again.
 
-At most one ring is decided for each version, and nothing leaves a node before it is durable. `forks` repairs the rare
-cases in which an operator's action has broken that.
+At most one ring is decided for each version, and no vote leaves a node before it is durable. In rare cases, such as a
+restore from a snapshot, two rings get the same version anyway. `forks` then merges them.
 
 Pure modules: `acceptor`, `chain`, `ledger`, `proposer`, `protocol`, `recovery`, `voting_rights`.
 """

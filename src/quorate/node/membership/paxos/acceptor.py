@@ -1,8 +1,8 @@
 """The Paxos acceptor, which votes on the successor of the newest ring that it knows.
 
-It never votes below its promise, and never for two values under one ballot. A proposer with an older base is only told
-the newer ring. So a node stores one promise and one vote, however many rings there have been. A repeated question gets
-the same answer.
+The acceptor never votes below its promise, and never for two values under one ballot. If a proposal is based on an
+older ring, the acceptor refuses it and sends the newer ring. So a node stores only one promise and one vote, however
+many rings there have been. A repeated request gets the same answer.
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ class Acceptor:
         return self._ledger.hold(Promise(message.base, message.ballot, state.accepted))
 
     def on_accept(self, sender: int, message: Accept) -> Held[Reply]:
-        """Vote for the value, or refuse. Raises `PeerError` for an invalid value, or a second one in a ballot."""
+        """Vote for the proposed ring, or refuse. Raises `PeerError` if it is invalid, or its ballot had another
+        ring."""
         refused = self._refused(sender, message)
         if refused is not None:
             return refused
@@ -70,7 +71,8 @@ class Acceptor:
             raise PeerError(f"member {sender} asks for votes under {ballot}, which is not its own or out of bounds")
         known = state.ring.id
         if base.position < known.position:
-            # This node may have just forced the newer ring (`quorate force`), so sync it before a peer sees it.
+            # The refusal carries this node's ring, so it waits for the disk: a ring from `quorate force` may not be
+            # durable yet.
             return self._ledger.hold(Refusal(base, ballot, Reason.OUTDATED, ring=state.ring))
         if base.position > known.position:
             return self._ledger.free(Refusal(base, ballot, Reason.BEHIND))

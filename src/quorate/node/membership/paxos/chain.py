@@ -1,10 +1,12 @@
 """One node's side of the ring's Paxos: its newest ring, its acceptor and its current proposal. It performs no I/O.
 
-A decided ring of this cluster is adopted if its position (forced, version) is higher. Skipped versions do not matter,
-because each ring is complete. A ring counts as *confirmed* only once it is durable.
+Rings are ordered by *position*: how often an operator has forced a ring without a vote, and then the version. The node
+adopts any decided ring with a higher position. Skipped versions do not matter, because each ring is complete. A ring
+counts as *confirmed* once it is durable. Methods that change state return a `Held`, a result that the caller may use
+only after it has synced the Paxos state, the *ledger*.
 
-Two different rings with the same position are a fork. The node keeps its own, and reports the other (`forks`). Choosing
-one by digest would silently undo a decision on which acknowledged writes may depend.
+Two different rings with the same position are a *fork*. The node keeps its own, and reports the other (`forks`).
+Choosing one by digest would silently undo a decision on which acknowledged writes may depend.
 """
 
 from __future__ import annotations
@@ -52,12 +54,12 @@ class RingChain:
     __slots__ = ("_acceptor", "_attempt", "_ledger", "number")
 
     def __init__(self, number: int, saved: LedgerState) -> None:
-        """`saved` is the ledger on disk. A newly created ledger must be written first."""
+        """`saved` is the ledger as it is on disk. The caller must store a new ledger before passing it here."""
         self.number = number
         self._ledger = Ledger(saved)
         self._acceptor = Acceptor(number, self._ledger)
         self._attempt: Proposer | None = None
-        """The latest attempt. Starting another one ends it."""
+        """This node's latest attempt to propose a ring. `begin` ends it before starting the next."""
 
     @property
     def ring(self) -> RingValue:
@@ -76,11 +78,11 @@ class RingChain:
 
     @property
     def doubted(self) -> bool:
-        """True if the store may have been restored from a backup. The node does not vote until peers settle that."""
+        """True while it is unknown whether the store was restored from a backup. The node then does not vote."""
         return self._ledger.now.doubted
 
     def doubt(self, doubted: bool) -> Held[None]:
-        """Set or clear `doubted`."""
+        """Record whether the store is suspected of having been restored from a backup."""
         self._ledger.change(replace(self._ledger.now, doubted=doubted))
         return self._ledger.hold(None)
 
@@ -95,25 +97,26 @@ class RingChain:
         return self._ledger.now.wiped
 
     def be_reminded(self) -> Held[None]:
-        """Clear `wiped`, because a member with data has answered."""
+        """Record that a member with data has answered, so this store no longer counts as `wiped`."""
         self._ledger.change(replace(self._ledger.now, wiped=False))
         return self._ledger.hold(None)
 
     @property
     def is_recovering(self) -> bool:
-        """True if a `RecoveryRound` could still restore this node's right to vote on the current ring."""
+        """True if this node has lost the record of its votes, and may not vote on the next ring yet (`recovery`)."""
         return self.memory in (Memory.LOST, Memory.ABSTAINING)
 
     @property
     def unfinished(self) -> RingValue | None:
-        """The ring that this node has voted for but not seen decided. If that lasts, the proposer has failed."""
+        """The ring that this node has voted for but not seen decided, or None."""
         accepted = self._ledger.now.accepted
         return None if accepted is None else accepted.value
 
     def learn(self, ring: RingValue) -> Held[Verdict]:
         """Adopt the decided `ring` if it is newer. Raises `PeerError` if it is invalid, or belongs to another cluster.
 
-        The verdict KNOWN also waits for the disk, because a known ring may not be durable yet.
+        If the node knows the ring already, the result still waits for the disk, because the ring may not be durable
+        yet.
         """
         verdict = self._adopt(ring)
         rests_on_disk = verdict in (Verdict.ADOPTED, Verdict.KNOWN)
@@ -142,7 +145,7 @@ class RingChain:
         """Start an attempt to have `value` decided as the next ring, with a ballot higher than `above`.
 
         Raises `CallerError` if `value` does not follow the current ring. Raises `Unavailable` if this node may not
-        vote, because it could then reuse a ballot.
+        vote: a node that has forgotten its votes could reuse one of its earlier ballots.
         """
         state = self._ledger.now
         fault = succession_fault(state.ring, value)
@@ -177,7 +180,8 @@ class RingChain:
         return self._ledger.hold(Announcement(value))
 
     def on_recovery_question(self, question: RecoveryQuestion) -> RecoveryAnswer:
-        """Answer a voter that has lost the record of its votes."""
+        """Report this node's ring and voting state to a voter that has lost the record of its own votes
+        (`recovery`)."""
         state = self._ledger.now
         if question.base != state.ring.id:
             return RecoveryAnswer(question.base, question.nonce, False, self.news_for(question.base))
@@ -190,7 +194,10 @@ class RingChain:
         return RecoveryAnswer(question.base, question.nonce, blank, None, quiet, lost, state.promised)
 
     def recover(self, recovery: RecoveryRound) -> Held[None]:
-        """Apply the result of `recovery`, unless this node has since learned a newer ring or recovered already."""
+        """Store what the other voters' answers in `recovery` prove about this node's right to vote.
+
+        Does nothing if the node has since learned a newer ring, or may vote again already.
+        """
         assert recovery.brings_something and recovery.number == self.number
         if self.is_recovering and recovery.base.id == self.ring.id:
             self._ledger.change(voting_rights.recovered(self._ledger.now, recovery))

@@ -1,7 +1,8 @@
 """Confirms with a majority of the members that this node's ring is current.
 
-A node that was stalled still has its connections, and does not know that its ring is old. Requests for keys find that
-out from the replicas. An answer that depends on the ring alone, such as "no such table", needs this check.
+After a stall, a node may still have its connections and yet have missed a new ring. A request for a key reveals this,
+because the replicas reject an old ring version. An answer that comes from the ring alone, such as "no such table",
+involves no replica, and so needs this check.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ async def confirm_ring(ports: Ports, view: NodeView, peers: Peers, rings: Curren
     voters, first = rings.chain.ring.voters, view.version
     ends_ms = ports.clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(view.other_numbers)
     versions = {ports.number: first} if ports.number in voters else {}
-    """The ring version of each voter that has at least this node's ring."""
+    """The ring version of each voter that has answered with version `first` or later."""
     while len(versions) < majority(voters) or view.version < max(versions.values()):
         asked = [voter for voter in voters if voter not in versions and peers.connected(voter)]
         if ports.clock.monotonic_ms() > ends_ms or len(versions) + len(asked) < majority(voters):

@@ -47,9 +47,9 @@ UNFINISHED_AFTER_MS: Final = 3_000.0
 """If a vote leads to no decision for this long, its proposer is assumed to have failed."""
 CHECK_INTERVAL_MS: Final = 500.0
 ROUND_TRIPS: Final = 2
-"""The number of round trips to the farthest member that are added to an attempt's timeout."""
+"""An attempt's timeout is extended by this many round trips to the farthest member."""
 ABSTENTIONS_MAX: Final = 12
-"""After this many attempts (about ten seconds), a majority that is blocked by lost votes is reported as an error."""
+"""A change fails after this many attempts (about ten seconds) if voters abstain because they lost their Paxos state."""
 
 Change = Callable[[ClusterMetadata], ClusterMetadata]
 """Returns the metadata that should follow the given one. Raises `CallerError` if the change does not apply to it."""
@@ -184,7 +184,7 @@ class RingDecisions:
         return attempt
 
     def _keep(self, request: _Request, ring: RingValue) -> None:
-        """Finish a decided change as soon as its ring, or the newer `ring`, is durable on this node."""
+        """Report success for `request`, whose change was decided, once its ring or the newer `ring` is durable here."""
         assert request.proposed is not None
         if self._chain.confirmed.position >= request.proposed.position:
             self._finish(None)
@@ -248,7 +248,8 @@ class RingDecisions:
             return
         proposer = self._proposer
         if proposer is None:
-            # The disk has not answered yet. Invalidate the attempt, or it could start later without a timeout.
+            # The attempt is still waiting for the disk. Cancel it: if it started after this timeout, nothing would ever
+            # end it.
             self._attempt += 1
             self._retry()
         elif proposer.outcome is None:
@@ -259,7 +260,7 @@ class RingDecisions:
         request = self._current
         assert request is not None
         self._proposer = None
-        self._attempt += 1  # Later events of this attempt are ignored.
+        self._attempt += 1  # Makes the callbacks that are still pending for this attempt do nothing.
         ring = outcome.ring
         if ring is None:
             if outcome.abstaining and request.attempts >= ABSTENTIONS_MAX and not request.sent:
@@ -282,7 +283,10 @@ class RingDecisions:
         self._rings.make_durable(self._chain.learn(ring), learned, lambda: self._disk_failed(request))
 
     def _retry(self, highest: Ballot | None = None, soon: bool = False) -> None:
-        """Schedule another attempt with a ballot above `highest`, after a backoff unless `soon`, or give up."""
+        """Schedule another attempt with a ballot above `highest`, or fail the change if it has had too many attempts.
+
+        The attempt follows a random backoff, unless `soon` is true.
+        """
         request = self._current
         assert request is not None
         self._proposer = None
@@ -309,7 +313,8 @@ class RingDecisions:
         return Failure("unknown", text)
 
     def _stuck(self, abstaining: Sequence[int]) -> Failure:
-        """Return the failure, with advice, for a change blocked by `abstaining` members that lost their votes."""
+        """Return an error with advice for a change that is blocked because the `abstaining` voters lost their Paxos
+        state."""
         away = [number for number in self._chain.ring.voters if number in self._peers.disconnected]
         forgetful = self._peers.names(list(abstaining))
         stores = "its store was" if len(forgetful) == 1 else "their stores were"

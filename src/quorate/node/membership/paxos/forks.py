@@ -1,13 +1,15 @@
 """Merges a fork: two different rings that were decided for the same version.
 
-A fork needs a member that has forgotten a vote without any reachable member noticing, for example after its machine was
-restored from a snapshot (`node.peers.incarnations` has the exact conditions). Two operators can also force two rings.
+A fork can arise if a member forgets a Paxos vote and no reachable member notices, for example after a restore from a
+snapshot (`node.peers.incarnations` has the exact conditions). It can also arise if two operators run `quorate force`.
 
 Each ring lists the digests of its predecessors. So a node notices a fork when it adopts a ring that does not list its
-own, or when it meets a different ring of the same version. It then proposes the other ring's bucket settings as
-ordinary changes, where its own ring does not contradict them. Contradictions and changes of members are logged.
+previous one, or when it receives a different ring of its own version. The node then proposes the other ring's bucket
+settings as ordinary changes, unless its own ring contradicts them. Contradictions and changes of members are only
+logged.
 
-A fork whose rings have different voters is left to the operator, because each side would keep deciding for itself.
+If the two rings have different voters, each group would keep deciding for itself, so the operator must resolve the
+fork.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ class RingForks:
         self._waiting: list[RingValue] = []
 
     def keep_both(self, other: RingValue) -> None:
-        """Merge the changes of `other`, a decided ring that is no ancestor of this node's. Raises `PeerError`."""
+        """Queue the forked ring `other` to be merged into this node's ring. Raises `PeerError` if it is invalid."""
         present = self._rings.chain.confirmed
         of_value(other)
         if other.voters != present.voters:
@@ -75,7 +77,7 @@ class RingForks:
         """Apply the changes of `other` to this node's ring. Returns False if that must be retried."""
         rings, view = self._rings, self._view
         if rings.chain.confirmed.position <= other.position:
-            # Any newer version supersedes both rings, and so ends the fork.
+            # Decide a newer version first. The nodes on both branches adopt it, which ends the fork.
             failure = await self._decisions.decided(_next_after(other))
             if failure is not None and rings.chain.confirmed.position <= other.position:
                 return False
@@ -100,7 +102,8 @@ class RingForks:
         return True
 
     async def _keep_bucket_epochs(self, theirs: ClusterMetadata) -> bool:
-        """Merge the bucket deletions and loads of `theirs`, because nodes may already have acted on them."""
+        """Merge the bucket deletions and replacements of the other ring, `theirs`. Nodes may already have acted on
+        them."""
 
         def merged(present: ClusterMetadata) -> ClusterMetadata:
             table = present.bucket_epochs.merged(theirs.bucket_epochs, present.ring.version + 1)
@@ -120,7 +123,10 @@ class RingForks:
 
 
 def lost_settings(present: BucketTable, other: BucketTable) -> dict[bytes, dict[str, str]]:
-    """Return the settings that `other` has and `present` lacks, as text by bucket and property. Logs contradictions."""
+    """Return the bucket settings that are set in `other` and unset in `present`, as {bucket: {property: text}}.
+
+    A setting with different values in the two tables is logged and left out.
+    """
     lost: dict[bytes, dict[str, str]] = {}
     for bucket, settings in {DEFAULTS: other.defaults, **other.buckets}.items():
         ours = asdict(present.settings(bucket))

@@ -1,10 +1,10 @@
 """The durable state of the ring's Paxos, and the replies that must wait for it.
 
 If a vote left the node before it was on disk, a crash could undo it, and a version could be decided twice. So the Paxos
-classes return no bare replies. They return a `Held`, which releases the reply only after its state is saved.
+classes wrap each reply in a `Held`, which releases the reply only after the state behind it is saved.
 
 The newest ring and the votes on its successor are saved as one value, so a crash cannot separate them. The saved ring
-never goes back, and neither does a promise on the same ring.
+is never replaced by an older one. While the ring stays the same, the promised ballot never decreases.
 """
 
 from __future__ import annotations
@@ -21,25 +21,29 @@ T = TypeVar("T")
 
 
 class Memory(IntEnum):
-    """How much a node remembers of its votes. One that has lost its disk must not vote as if it had cast none."""
+    """How much a node remembers of its Paxos votes. After a loss of its disk, it must not assume that it cast none."""
 
     WHOLE = 0
     LOST = 1
-    """The node may have voted on any ring. It does not vote until a `RecoveryRound` finds the current one."""
+    """The node may have forgotten votes on any ring. It does not vote until it has found the current ring
+    (`recovery`)."""
     ABSTAINING = 2
-    """The node may have voted on the successor of its ring, but on nothing later. It skips that one vote."""
+    """The node may have forgotten a vote on the next ring, but on no later one. It abstains until that ring is
+    decided."""
     RECOVERED = 3
-    """The node votes again. On adopting a forced ring that it may have known before the loss, it becomes LOST again."""
+    """The node once lost its votes, and may vote again. It becomes LOST again if it adopts a ring that `quorate force`
+    may have made before that loss (`voting_rights`)."""
     FOUNDING = 4
-    """The node votes, because no voter remembers anything, so the cluster seems new. If a ring arrives that skips a
-    version, the cluster was not new, and the node becomes LOST."""
+    """The node started empty but may vote, because all other voters did too, so the cluster seems new. If a ring
+    arrives that skips a version, the cluster was not new, and the node becomes LOST."""
 
 
 class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What the ring's Paxos keeps on disk.
 
-    An empty store starts with `Memory.LOST`, unless its member is new too. So does one restored from a backup. A store
-    that may have been restored is `doubted` until its peers settle that (`node.peers.known_incarnations`).
+    `memory` is a `Memory`. It starts as LOST in a store that was restored from a backup, and in an empty store unless
+    the member itself is new. If a restore is only suspected, `doubted` is set until the peers confirm it or rule it out
+    (`node.peers.known_incarnations`).
     """
 
     ring: RingValue
@@ -47,18 +51,21 @@ class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     promised: Ballot = NO_BALLOT
     accepted: Accepted | None = None
     younger_from: int = 0
-    """A ring forced on top of this version or later postdates the loss of votes (`voting_rights`). 0 if unknown."""
+    """Any ring that `quorate force` derives from this version or a later one was made after this node lost its votes.
+    The node therefore cannot have forgotten a vote on it (`voting_rights`). 0 if no such version is known."""
     doubted: bool = False
     """True if this state may have been restored from a backup, and so lack votes. The node then does not vote."""
     wiped: bool = False
-    """True if the store started empty in an existing cluster, and no member with data has answered yet. Wiped members
-    must not mistake themselves for a new cluster."""
+    """True if the store started empty in an existing cluster, and no member with data has answered yet. This keeps
+    several such members from concluding that they are a new cluster."""
 
 
 def forgotten(state: LedgerState) -> LedgerState:
-    """Return `state` for a store that was restored from a backup: it keeps its ring and its promise, but no vote.
+    """Return `state` for a store that was restored from a backup: it keeps its ring and its promise, but drops its
+    vote.
 
-    If all members were restored and kept their old votes, each would wait forever for the others' votes to be settled.
+    Recovery waits until no other voter holds a vote. So if all members were restored and kept their votes, they would
+    wait for each other forever.
     """
     return replace(state, memory=Memory.LOST, accepted=None, younger_from=0, doubted=False)
 
@@ -105,10 +112,9 @@ class Ledger:
 
 
 class Held(Generic[T]):
-    """A reply that must wait for the disk. Call `take`, make that state durable, and then get the reply from `saved`.
+    """A reply that must wait for the disk. Call `take`, sync the state that it returns, and get the reply from `saved`.
 
-    If saving fails, the node no longer knows what it has promised. It must not vote again until it restarts from its
-    disk.
+    If the sync fails, the node cannot tell which promises are on disk. It must not vote again until it has restarted.
     """
 
     __slots__ = ("_ledger", "_reply", "_serial", "_state", "_taken_serial")

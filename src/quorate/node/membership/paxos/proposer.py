@@ -1,14 +1,14 @@
-"""The Paxos proposer: one attempt, under one ballot, to decide the successor of `base`.
+"""The Paxos proposer: one attempt, under one ballot, to decide the successor of the ring `base`.
 
-It sends `Prepare` until a majority of the voters has promised. It then sends `Accept` with the value that those voters
-accepted under the highest ballot, or with its own if there is none. If another proposer's value is decided, the caller
-must plan its change again.
+The proposer sends `Prepare` until a majority of the voters has promised. It then sends `Accept` with the value that
+those voters accepted under the highest ballot, or with its own if there is none. If another proposer's value is
+decided, the caller must compute its change again on top of that ring.
 
 An attempt that fails may still be completed by a later one that finds its votes. Its outcome is unknown until some ring
 of that version is decided.
 
-One refusal does not end an attempt, because a single voter that had promised a dead proposer would then cost a round
-every time. Lost messages are not resent: the next attempt does that.
+Refusals end an attempt only when a majority has become impossible. Otherwise one voter's promise to a crashed proposer
+would waste a whole attempt. Lost messages are not resent; the caller starts a new attempt instead.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from quorate.node.membership.paxos.protocol import (
 )
 
 CATCH_UPS_MAX: Final = 3
-"""The most times that one attempt sends the base ring to the same voter."""
+"""How often one attempt may send the ring `base` to a voter that reports having only an older ring."""
 ATTEMPTS_MAX: Final = 24
 """The most attempts for one change, which take about a minute in all."""
 ATTEMPT_TIMEOUT_MS: Final = 1_000.0
@@ -57,7 +57,8 @@ class End(IntEnum):
     OUTBID = 1
     """Too many voters have promised a higher ballot, or abstain. Retry later, above `Outcome.highest`."""
     OUTDATED = 2
-    """`Outcome.ring` is newer than the base. Adopt it, and plan the change again."""
+    """A voter has sent `Outcome.ring`, which is newer than `base`. The caller must adopt it, and recompute its
+    change."""
     LATE = 3
     """Too few voters answered in time."""
 
@@ -136,7 +137,7 @@ class Proposer:
 
     @property
     def counting(self) -> bool:
-        """True while this attempt could still use votes that have been cast to reach a decision."""
+        """True while this attempt has sent `Accept` and is still waiting for votes."""
         return self._assents is not None and self.outcome is None
 
     def on_timeout(self) -> None:
@@ -157,7 +158,8 @@ class Proposer:
         return Accept(self.base.id, self.ballot, self.value, catch_up)
 
     def _plausible(self, accepted: Accepted | None) -> bool:
-        """False for a reported vote that no correct acceptor can have cast."""
+        """False if the earlier vote that a promise reports is impossible: its ballot is too high, or its ring
+        invalid."""
         return accepted is None or (accepted.ballot < self.ballot and not succession_fault(self.base, accepted.value))
 
     def _on_refusal(self, sender: int, refusal: Refusal) -> list[Outgoing]:

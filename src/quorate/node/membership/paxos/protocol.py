@@ -33,9 +33,9 @@ from quorate.base.ranges import NUMBER_MAX, Count, Hash, Number, Small, Text
 from quorate.net.messages import PeerMessage
 
 RING_BYTES_MAX: Final = 4 * MIB
-"""The largest encoded ring. A plan with 1,024 members and 16,384 partitions takes well under 1 MiB."""
+"""The largest encoded ring. One with 1,024 members and 16,384 partitions is well under 1 MiB, even during a change."""
 ROUND_MAX: Final = 2**40
-"""The highest valid round. No correct proposer gets this far, so proposers ignore a promise this high."""
+"""The highest valid round of a ballot. Only a faulty peer gets this far, so proposers do not try to outbid it."""
 
 assert 3 * RING_BYTES_MAX < FRAME_BYTES_MAX
 
@@ -53,7 +53,7 @@ class RingId(_Value, frozen=True):
 
     @property
     def position(self) -> tuple[int, int]:
-        """Orders rings: the number of forced changes so far, then the version."""
+        """The sort key of rings: the number of times that `quorate force` was used, then the version."""
         return (self.forced, self.version)
 
 
@@ -97,7 +97,7 @@ class Accepted(_Value, frozen=True):
 class Prepare(PeerMessage, frozen=True, tag=30):
     """Phase 1: asks a voter to promise to ignore ballots below `ballot`, and to report its vote so far.
 
-    `catch_up` carries the base ring itself, for a voter that has answered that it lacks it.
+    `base` is only an id. If the voter has answered that it lacks that ring, `catch_up` carries the whole ring.
     """
 
     base: RingId
@@ -137,9 +137,9 @@ class Reason(IntEnum):
     OUTDATED = 2
     """The voter knows a ring that is newer than the base, given in `ring`."""
     ABSTAINS = 3
-    """The node is not a voter of this base, or may have forgotten a vote on it."""
+    """The node is not among the base ring's voters, or may have forgotten how it voted on that ring's successor."""
     FORKED = 4
-    """The voter knows a different ring with the base's position (see `forks`)."""
+    """The voter has a different ring with the same version as the base: the history has forked (`forks`)."""
 
 
 class Refusal(PeerMessage, frozen=True, tag=34):
@@ -157,9 +157,11 @@ class Announcement(PeerMessage, frozen=True, tag=35):
 
 
 class RecoveryQuestion(PeerMessage, frozen=True, tag=36):
-    """Sent by a voter that has lost its votes, to find out whether a successor of `base` may have been decided.
+    """Sent by a voter that has lost the record of its votes, to find out whether a successor of `base` may have been
+    decided.
 
-    `nonce` is fresh for each round, because an answer given before a later loss proves nothing.
+    `nonce` is new for each round of questions. It keeps a delayed answer from counting after the voter has lost its
+    disk again.
     """
 
     base: RingId
@@ -176,13 +178,13 @@ class RecoveryAnswer(PeerMessage, frozen=True, tag=37):
     quiet: bool = False
     """True if the sender's ring is `base`, and it neither holds a vote nor is counting votes as a proposer."""
     lost: bool = False
-    """True if the sender remembers no earlier votes itself: its memory is LOST or FOUNDING."""
+    """True if the sender has no record of earlier votes either: it is `Memory.LOST` or `Memory.FOUNDING`."""
     promised: Ballot = NO_BALLOT
     """The highest ballot that the sender has promised on `base`. The recovering voter must not use it again."""
 
 
 class RingAsk(PeerMessage, frozen=True, tag=38):
-    """Asks for an `Announcement` of the receiver's ring, if that is newer than this one or a fork of it."""
+    """Asks the receiver to send its ring, if that is newer than the sender's, or differs at the same version."""
 
     forced: Count
     version: Count

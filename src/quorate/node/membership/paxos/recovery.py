@@ -1,26 +1,30 @@
-"""The rules by which a voter that has lost its disk may vote again.
+"""The rules by which a voter that has lost its disk may vote again in the ring's Paxos.
 
-Such a voter may have voted on any ring. If it voted again, two majorities could overlap only in it, and a version could
-be decided twice. The first ring that it hears of proves nothing, because that peer may lag. So it repeatedly asks the
-other voters of its ring B. There are n voters, and four outcomes:
+Such a voter may have voted on any ring. If it voted again, it could be the only member that two majorities share, and a
+version could be decided twice. Adopting one peer's ring is not enough, because that peer may lag. So the voter
+repeatedly asks all other voters of its current ring B. Of the n voters, one that answers is:
 
-- A voter is ahead, and sends its ring. The round starts again from there.
-- ABSTAINING: ⌈n/2⌉ others are *blank*: they are at B, remember their votes, and have accepted nothing. Had B's
-  successor been decided before the loss, at least ⌊n/2⌋ others would have accepted it, including a blank one. So the
-  asker has voted on nothing beyond B's successor. It abstains there, and votes from the next ring on.
-- RECOVERED: in addition, all others are *quiet*: they are at B, know of no vote, and are not counting votes. The asker
-  may then vote on B's successor, above every ballot that they report. A forgotten vote is harmless, because no proposer
-  is counting it. A forgotten promise is covered by the reported ballots. No ballot is reused, because a blank voter
-  must have promised any that reached phase 2. Without this rule, the node would have no vote until the ring next
-  changes.
-- FOUNDING: all others are quiet, and are LOST or FOUNDING themselves. This is how a new cluster starts. FOUNDING does
-  not count as blank, or one half of a new cluster would make the other half abstain.
+- *blank* if it is at B, remembers its votes, and has accepted no successor of B;
+- *quiet* if it is at B, has accepted no successor, and is not collecting votes as a proposer.
 
-An empty store that starts from a cluster file that has been used before is *wiped*: the cluster may have grown since.
-It gives no answers, and recovers only after a member with data has answered.
+A round of questions has four outcomes:
 
-If too few voters remember, the majority is lost, and only `quorate force` helps. Knowing that all others were quiet at
-B still matters then (`voting_rights`).
+- A voter has a newer ring, and sends it. A new round starts from that ring.
+- ABSTAINING: ⌈n/2⌉ others are blank. Had B's successor been decided before the loss, at least ⌊n/2⌋ others would have
+  accepted it, including a blank one. So the asker has voted on nothing beyond B's successor. It abstains from that
+  decision, and votes from the next ring on.
+- RECOVERED: in addition, all others are quiet. The asker may then vote on B's successor, above every ballot that they
+  report. A forgotten vote is harmless, because no proposer is counting it. A forgotten promise is covered by the
+  reported ballots. No ballot is reused, because a blank voter must have promised any that reached phase 2. Without this
+  rule, the node would have no vote until the ring next changes.
+- FOUNDING: all others are quiet, and have no record of earlier votes either. This is how a new cluster starts. A
+  FOUNDING voter does not count as blank, or one half of a new cluster would make the other half abstain.
+
+An empty store that starts from a previously used cluster file is *wiped*. The cluster may have grown since the file was
+written. So a wiped store's answers count for nothing, and it recovers only after a member with data has answered.
+
+If too few voters remember their votes, only `quorate force` helps. A round in which all others were quiet is still
+recorded, because it lets the asker vote after the force (`voting_rights`).
 """
 
 from __future__ import annotations
@@ -41,7 +45,7 @@ NONCE_BYTES: Final = 8
 
 
 class RecoveryRound:
-    """Collects the answers to one question about the ring `base`, until they yield a `memory` or a `newer` ring."""
+    """Collects the other voters' answers about the ring `base`, until they allow an outcome or reveal a newer ring."""
 
     __slots__ = ("_blank", "_lost", "_others", "_question", "_quiet", "base", "newer", "number", "promised")
 
@@ -95,20 +99,21 @@ class RecoveryRound:
 
     @property
     def brings_something(self) -> bool:
-        """True if the round has a result to store: an outcome, or that no other voter has a vote under way."""
+        """True if the round has something to store: an outcome (`memory`), or the fact that all other voters were
+        quiet."""
         return self.memory is not None or self.all_stand
 
     @property
     def reminds(self) -> bool:
-        """True if a voter has answered whose store did not start empty, or has since heard from one with data."""
+        """True if a voter that is not wiped has answered. That ends the asker's own wiped state."""
         return bool(self._blank or self._quiet or self._lost)
 
     @property
     def heard(self) -> int:
-        """The number of other voters that are at `base` and know of no vote."""
+        """The number of other voters that have answered as blank or quiet."""
         return len({*self._blank, *self._quiet})
 
     @property
     def all_stand(self) -> bool:
-        """True if all other voters were at `base` after the loss, and knew of no vote."""
+        """True if all other voters have answered as quiet: they are at `base`, and know of no vote on its successor."""
         return len(self._quiet) == len(self._others)

@@ -1,11 +1,12 @@
-"""Lets a node that has lost its disk vote again: runs the rounds of `recovery`, and answers those of other nodes.
+"""Lets a node that has lost its disk vote again: asks the other voters by the rules of `recovery`, and answers them.
 
 Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring could miss
-writes (`plans.advance`), so it serves only after it has found the current one.
+writes (`plans.advance`), so the node serves only after it has found the current one.
 
 If some voters stay unreachable for `PATIENCE_MS`, a majority at the same ring is enough to serve, though not to vote.
-Otherwise one lost disk and one node down would block writes. The risk: a ring that this member decided together with an
-unreachable one stays unknown until that one returns, and reads under it may miss writes acknowledged in the meantime.
+Otherwise one lost disk and one node down would block writes. This has a risk. If this node and an unreachable one
+decided a newer ring, that ring stays unknown until the other node returns. Reads under the newer ring may then miss
+writes that were acknowledged in the meantime.
 
 A *wiped* store is one that started empty in an existing cluster. It does not serve while it reaches only other wiped
 stores, because the data may be on members that it does not know.
@@ -27,10 +28,10 @@ log = logging.getLogger(__name__)
 
 ASK_INTERVAL_MS: Final = 250.0
 ROUNDS_HEARD_MAX: Final = 8
-"""Answers to this many recent rounds are still accepted, which covers two seconds."""
+"""Late answers are accepted for this many recent rounds of questions, which span two seconds."""
 PATIENCE_MS: Final = 5_000.0
 WARN_AFTER_MS: Final = 1_000.0
-"""A wiped node logs a warning after this long without an answer. Running members connect sooner."""
+"""A wiped node logs a warning if no member with data has answered after this long. Running members answer sooner."""
 
 
 class VoterRecovery:
@@ -48,9 +49,9 @@ class VoterRecovery:
         self._warned = False
 
     def start(self) -> None:
-        """Start asking the other voters, if this node has lost its votes.
+        """Start asking the other voters, if this node has lost the record of its votes.
 
-        Call this again for each newer ring, because a forced ring or a skipped version can make the node LOST again.
+        Call this after each ring change too: some rings show that the node must recover again (`voting_rights`).
         """
         if not self._asking and self._rings.chain.is_recovering:
             self._asking = True
@@ -69,7 +70,9 @@ class VoterRecovery:
             return
         self._ports.scheduler.call_later(ASK_INTERVAL_MS, self._ask)
         if chain.memory is Memory.ABSTAINING:
-            self._round = None  # All other voters must report in the same round that no vote is under way.
+            # Start a new round. To vote again, this node needs all other voters to report in one round that no vote is
+            # under way.
+            self._round = None
         self._judge(self._ask_once())
 
     def _ask_once(self) -> RecoveryRound:

@@ -1,29 +1,30 @@
-"""Decides whether a member that once lost its votes may vote after it adopts a newer ring.
+"""Decides whether a member that once lost the record of its Paxos votes may vote after it adopts a newer ring.
 
-The member recovered at a ring B, and nothing after B was decided before its loss (`recovery`). So it cannot have voted
-on top of any ring that is *decided* later.
+The member may vote on a ring's successor only if that ring was made after the loss. Otherwise it may have voted there
+already. Say that it recovered at ring B. No ring after B was decided before the loss (`recovery`), so every later
+*decided* ring is safe.
 
-A *forced* ring F is different, because one member makes it alone. It may predate the loss, and the member may have
-voted on top of it. Treating every forced ring that way would not work either: all founders start without a memory, and
-could never vote after a force.
+A *forced* ring F, which `quorate force` makes on one member without a vote, may predate the loss. But the member cannot
+distrust all forced rings. The founders of a cluster start empty too, and could then never vote after a force.
 
-But F's version is `FORCED_VERSIONS` above that of the ring it was forced on, its *base*. F is younger than the loss in
-two cases:
+F's version is `FORCED_VERSIONS` above that of the ring from which it was made, its *base*. So the member can compute
+the base. F was made after the loss in two cases:
 
-- Its base is later than B, because that base was decided after the loss.
-- Its base is B, and all voters of B were at B after the loss. The member that forced F would have answered with F. Had
-  it been wiped too, the members that F gave up could not have answered: the operator has declared them lost.
+- The base is later than B, and so was itself decided after the loss.
+- The base is B, and all voters of B answered from B after the loss. If F had existed, the member that forced it would
+  have answered with F. If that member had lost its disk too, the members that F removed could still not have answered,
+  because the operator has declared them lost.
 
-If F ends a chain of forced rings that the member never saw, its version gives the first one's base plus the number of
-rings decided since. That suffices. Let D be the first of those decided rings. A majority of the survivors voted for D,
-which cannot have happened before the loss, or fewer than ⌈n/2⌉ voters would have been blank at B. So D, and therefore
-F, is younger than the loss. If there is no D, the two cases apply to the first base. If the version implies a base
-before B, the member is LOST.
+F may end a chain of forced rings that the member never saw. The computed base is then the first one's base, plus the
+number of rings decided since. That suffices. Let D be the first of those decided rings. A majority of the survivors
+voted for D. They did so after the loss, or fewer than ⌈n/2⌉ voters would have reported at B that they held no vote. So
+D, and therefore F, was made after the loss. If there is no D, the two cases apply to the first base. If the computed
+base is before B, the member is LOST: it must recover again.
 
 By induction, a member that may vote at F may also vote at any ring forced on top of F or a later ring.
 
-The second case also applies to a member that stays LOST because too few others remember. So an operator can unblock a
-stuck forced plan by forcing once more.
+The second case also applies to a member that stays LOST because too few others remember their votes. So if the change
+begun by a force is stuck, the operator can unblock it by forcing once more.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from quorate.node.membership.plans.stages import FORCED_VERSIONS
 
 
 def adopted(state: LedgerState, ring: RingValue) -> LedgerState:
-    """Return the Paxos state after adopting the newer `ring`: no votes, and the right to vote as derived above."""
+    """Return the Paxos state after adopting the newer `ring`. Its `memory` says whether the member may now vote."""
     memory, known = Memory(state.memory), state.ring
     assert ring.position > known.position
     if memory is Memory.WHOLE:
@@ -50,18 +51,19 @@ def adopted(state: LedgerState, ring: RingValue) -> LedgerState:
 
 
 def forced(state: LedgerState, ring: RingValue) -> LedgerState:
-    """Return the Paxos state after this member forces `ring`. The ring is new, so it cannot have voted on it."""
+    """Return the Paxos state after this member forces `ring`. It may vote, since it cannot have seen that ring
+    before."""
     memory = Memory(state.memory)
     return LedgerState(ring, memory) if memory is Memory.WHOLE else recovered_by_force(ring)
 
 
 def recovered_by_force(ring: RingValue) -> LedgerState:
-    """Return the Paxos state of a member whose forced `ring` is known to postdate its loss of votes."""
+    """Return the Paxos state of a member that may vote, because the forced `ring` was made after it lost its votes."""
     return LedgerState(ring, Memory.RECOVERED, younger_from=ring.version)
 
 
 def recovered(state: LedgerState, recovery: RecoveryRound) -> LedgerState:
-    """Return the ledger of a LOST or ABSTAINING member after a `recovery` round that has a result."""
+    """Return the Paxos state of a member that lost its votes, updated with the other voters' answers in `recovery`."""
     ring, memory = state.ring, recovery.memory
     assert recovery.base.id == ring.id and state.memory in (Memory.LOST, Memory.ABSTAINING)
     return replace(
@@ -73,10 +75,11 @@ def recovered(state: LedgerState, recovery: RecoveryRound) -> LedgerState:
 
 
 def _younger_from(state: LedgerState) -> int:
-    """Return `state.younger_from` for a member that is not LOST, with a safe value if the ledger has none.
+    """Return the lowest base version from which a forced ring is known to postdate this member's loss of votes.
 
-    It has none if the member abstains, or if an older release wrote it. The member then recovered at the current ring
-    at the latest. For a FOUNDING member, all voters have answered at this ring.
+    `state.younger_from` is 0 if the member abstains, or if an older release stored the state. The member then recovered
+    at its current ring or earlier, so the next version is safe. For the founder of a new cluster, the current version
+    is safe too, because all voters have answered from it.
     """
     return state.younger_from or state.ring.version + (state.memory != Memory.FOUNDING)
 
@@ -88,5 +91,6 @@ def _is_younger(state: LedgerState, ring: RingValue) -> bool:
     if state.memory == Memory.LOST:
         return base_version == known.version == state.younger_from
     if state.memory == Memory.FOUNDING and base_version > known.version + 1:
-        return False  # A version was skipped, so the cluster was not new after all.
+        # This member assumed that the cluster was new. The forced ring's base is too far ahead for that to be true.
+        return False
     return base_version >= _younger_from(state)

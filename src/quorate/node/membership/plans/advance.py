@@ -72,11 +72,11 @@ class Waiting(msgspec.Struct, frozen=True):
 
     what: Literal["connection", "bootstrap", "confirmation", "remedy"]
     members: tuple[int, ...]
-    """The members that are waited for. All are needed, except that `missing` confirmations can be enough."""
+    """The members that the plan waits for. If `what` is "confirmation", it may need only `missing` of them."""
     missing: int
-    """The number of members that the worst-off partition still needs."""
+    """How many members must still act. For confirmations, the count is that of the partition that lacks the most."""
     partitions: int
-    """The number of partitions that are held up."""
+    """The number of partitions that wait for these members."""
 
     def text(self, names: Mapping[int, str]) -> str:
         """Return a sentence for the operator. `names` maps member numbers to names."""
@@ -100,16 +100,17 @@ def may_advance(
     quorums: Sequence[Quorum],
     down: Collection[int] = (),
 ) -> Waiting | None:
-    """Return what the next stage is waiting for, or None if it may be decided now.
+    """Return what the plan's next stage is waiting for, or None if it may be decided now.
 
-    `confirmed` is the ring version that each member has stored. `bootstrapped` is the `Transition.began` of the latest
-    plan for which each has bootstrapped. Both only grow, so outdated values err on the safe side. `quorums` are those
-    of all buckets. `down` are the members that this node cannot reach.
+    `confirmed` maps each member to the newest ring version that it has stored. `bootstrapped` maps each member to the
+    last plan whose data it has copied, identified by `Transition.began`. Both values only grow, so outdated ones can
+    only delay the plan. `quorums` are those of all buckets. `down` are the members that this node cannot reach.
     """
     transition = placements.transition
     assert transition is not None, "a steady ring has no next stage"
     if transition.stage == Stage.CONNECT:
-        # The proof does not need this wait, but writes may need the new members from the next stage on.
+        # Wait until the joining members are connected, because writes may need their acknowledgements from the next
+        # stage on. This is for availability; the proof does not depend on it.
         away = [
             number for number in transition.joining if number in down or confirmed.get(number, 0) < transition.since
         ]
@@ -130,9 +131,9 @@ def may_advance(
 
 
 def readers_away(placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]) -> Waiting | None:
-    """Return the unreachable members without which the stage READ_NEW could not end, if there are any.
+    """Return the unreachable old replicas whose confirmations the stage READ_NEW would need to end, or None.
 
-    That stage should then not begin, because a plan can only be aborted before it.
+    If there are any, the plan should stay in READ_OLD, where it can still be aborted.
     """
     transition = placements.transition
     assert transition is not None
@@ -168,7 +169,7 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
 
 
 def _concerned(placements: JointPlacements, quorums: Sequence[Quorum]) -> Iterable[tuple[Change, int, list[Quorum]]]:
-    """Yield (replicas before and after, number of such partitions, quorums) for each affected placement."""
+    """Yield ((old replicas, new replicas), number of partitions, their quorums) for all that the plan changes."""
     for scheme in dict.fromkeys(quorum.scheme for quorum in quorums):
         alike = [quorum for quorum in quorums if quorum.scheme == scheme]
         changed = [quorum for quorum in alike if quorum.former is not None]
@@ -179,9 +180,11 @@ def _concerned(placements: JointPlacements, quorums: Sequence[Quorum]) -> Iterab
 def _awaited(
     placements: JointPlacements, pair: Change, whole: Collection[int], spared: Collection[int], alike: Sequence[Quorum]
 ) -> list[int]:
-    """Return the replicas after the plan whose bootstrap must still be awaited.
+    """Return the new replicas in `pair` whose bootstrap the plan must still wait for.
 
-    A region that becomes a bucket's first needs only a majority: commands like pop read a majority there.
+    `whole` are the members that have finished, and `spared` the unreachable ones that are not joining. If the replicas
+    store the data already, and only become the bucket's first region, `spared` ones are skipped once a majority has
+    finished. That is enough because commands such as pop read a majority there.
     """
     if not placements.moves_only_leases(alike[0].scheme, pair):
         return _unfilled(pair, whole, spared, alike)
@@ -191,7 +194,10 @@ def _awaited(
 
 
 def _unfilled(pair: Change, whole: Collection[int], spared: Collection[int], quorums: Sequence[Quorum]) -> list[int]:
-    """Return the new side's replicas that must still bootstrap. `spared` ones count only if too few have finished."""
+    """Return the new replicas in `pair` that must still bootstrap. `whole` are the members that have finished.
+
+    If only n, r or w changes, the unreachable members in `spared` are skipped once enough others have finished.
+    """
     before, after = pair
     newcomers = [number for number in after if number not in before and number not in whole]
     changed = [quorum for quorum in quorums if quorum.former is not None]
@@ -207,7 +213,7 @@ def _unfilled(pair: Change, whole: Collection[int], spared: Collection[int], quo
 def _unconfirmed(
     placements: JointPlacements, confirmed: Mapping[int, int], quorums: Sequence[Quorum]
 ) -> Waiting | None:
-    """Return the confirmations of the current stage that are still needed, or None."""
+    """Return the old replicas that must still confirm the current stage's ring, or None if enough have."""
     waited_for: dict[int, bool] = {}
     partitions = worst = 0
     for pair, count, concerned in _concerned(placements, quorums):
@@ -220,7 +226,10 @@ def _unconfirmed(
 
 
 def _readers_max(quorums: Sequence[Quorum]) -> int:
-    """Return how many old replicas may lag behind without being enough for a read that could miss a write."""
+    """Return how many old replicas may still use an older ring: R − 1, too few to answer a read by themselves.
+
+    R is the smallest among the `quorums` with R + W > N. The others promise no fresh reads, and set no limit.
+    """
     return min((quorum.before.r for quorum in quorums if quorum.before.overlaps), default=REPLICAS_MAX + 1) - 1
 
 

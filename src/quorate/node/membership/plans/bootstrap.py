@@ -1,13 +1,13 @@
-"""Tracks the bootstrap of this node's new replicas during a *plan*, a staged change of the ring (`advance`, rule S).
+"""Tracks how this node copies the partitions that it gains during a *plan*, a staged change of the ring.
 
 In the stage READ_OLD, each partition that this node gains, or whose n, r or w changes, is compared with its old
-replicas, the *sources*. This uses ordinary anti-entropy, so it is exact, and resumes cheaply after a crash. A
-comparison counts only if both nodes used the plan's ring when it began. When every partition has had enough sources,
-the node records that durably and reports it.
+replicas, the *sources*. A comparison is ordinary anti-entropy: it fetches what this node lacks, and resumes cheaply
+after a crash. It counts only if both nodes used the plan's ring when it began (`advance`, rule S). When every partition
+has been compared with enough sources, the node records that durably and reports it.
 
-Data from another region crosses the long link only once. The first new replica fetches it, and the others in its region
-fetch it from that one, unless it delivers nothing for `FIRST_AWAITED_MS`. Afterwards they are compared with the old
-replicas too, which finds few differences.
+Data from another region crosses the slow link only once. The first new replica in the preference list fetches it, and
+the other new replicas in that region fetch it from the first. They stop waiting if no partition arrives for
+`FIRST_AWAITED_MS`. Afterwards they are compared with the old replicas too, which finds few differences.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 500.0
 FIRST_AWAITED_MS: Final = 30_000.0
-"""How long to wait for the region's first new replica, which may be cut off from the region that has the data."""
+"""How long to wait for data from this region's first new replica, before fetching it directly from the other region."""
 ROWS_MAX: Final = 64
 """The most rows in a report. Each row is a group of partitions that wait for the same members."""
 
@@ -45,7 +45,8 @@ class PlanBootstrap:
     """The partitions that this node must still fetch or compare for the current plan."""
 
     def __init__(self, node: NodeContext, on_bootstrapped: Callable[[RingRank], None]) -> None:
-        """`on_bootstrapped` is called with the ring that began the plan, once the bootstrap is complete and durable."""
+        """Calls `on_bootstrapped` once all data is copied and that is recorded durably. Its argument identifies the
+        ring that began the plan."""
         self._ports = node.ports
         self._read_only_mode = node.read_only_mode
         self._view = node.view
@@ -58,21 +59,22 @@ class PlanBootstrap:
         """The ring that began the current plan, as (number of forced changes, version)."""
         self.total = 0
         self.waiting: dict[Part, dict[int, bool]] = {}
-        """For each unfinished partition: member compared with → whether that member had a complete copy."""
+        """For each unfinished partition, maps each member compared so far to whether that member's copy was
+        complete."""
         self._compared: dict[Part, bool] = {}
-        """The partitions that were compared in this iteration of the event loop."""
+        """The partitions whose comparison has just finished, and that `_look_at_compared` has yet to check."""
         self._concerned = False
-        """True if the current plan requires anything of this node."""
+        """True if the current plan requires this node to copy or convert any data."""
         self.urgent = False
-        """True if a reachable replica has data for this node. Anti-entropy then runs without pauses."""
+        """True if a source that this node still needs is reachable. Anti-entropy then runs without pauses."""
         self._began_ms = 0.0
         self._given_ms = 0.0
         """When this node last received a complete partition."""
         self._waits_for_first = True
         self._converted: RingRank = NOT_BOOTSTRAPPED
-        """The ring that began the latest change of `conflicts` for which this node has converted its records."""
+        """Identifies the last plan for which this node has converted its records to a bucket's new `conflicts` mode."""
         self._noted = False
-        """True once the completion is recorded, or is being recorded."""
+        """True once this node has begun to write to disk that its bootstrap for the current plan is complete."""
         self._began_records = self._began_bytes = 0
         self.bootstrapped = self._load()
 
@@ -92,7 +94,10 @@ class PlanBootstrap:
         }
 
     def _is_due(self, peer: int, placed: JointPlacement, compared: Mapping[int, bool]) -> bool:
-        """True if the partition should be compared with `peer` now. The region's first new replica goes first."""
+        """True if the partition should be compared with `peer` now.
+
+        If all sources are in other regions, this node first compares only with its region's first new replica.
+        """
         before, after = placed.bootstrap
         first = self._peers.first_usable(after)
         nearby = any(self._view.is_near(member) for sources in (before, *placed.given_up) for member in sources)
@@ -122,7 +127,8 @@ class PlanBootstrap:
         for scheme, partition in list(self.waiting):
             sources = _sources(self._view.joint.of(partition, scheme))
             if all(member in transition.stopped for before in sources for member in before):
-                del self.waiting[scheme, partition]  # All its sources are declared lost.
+                # The operator has declared all its sources lost, so there is nothing to copy.
+                del self.waiting[scheme, partition]
         self._began_ms = self._given_ms = self._ports.clock.monotonic_ms()
         self._waits_for_first = True
         self._began_records = self._ports.counters.get("records_received_in_repair", 0)
@@ -144,9 +150,9 @@ class PlanBootstrap:
                     yield scheme, partition
 
     def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
-        """Record that this node has all that `peer` held of a partition under the current ring.
+        """Record that a comparison has finished: this node now has everything that `peer` held of the partition.
 
-        `whole` is false if the peer is itself bootstrapping.
+        `whole` is false if the peer is itself bootstrapping, so that its copy may be incomplete.
         """
         compared = self.waiting.get((n, partition))
         if compared is not None:
@@ -158,12 +164,14 @@ class PlanBootstrap:
             self._compared[n, partition] = True
 
     def on_converted(self, rank: RingRank) -> None:
-        """Record that this node has converted its records for the change of `conflicts` that ring `rank` began."""
+        """Record that this node has converted its records to a bucket's new `conflicts` mode. `rank` identifies the
+        plan."""
         self._converted = rank
         self._finish()
 
     def _look_at_compared(self) -> None:
-        """Check all partitions that were compared in the last iteration together. That may be the whole ring."""
+        """Check which of the partitions just compared are finished. They are batched, since thousands can end
+        together."""
         compared, self._compared = self._compared, {}
         self._look_at([part for part in compared if part in self.waiting])
 
@@ -202,7 +210,8 @@ class PlanBootstrap:
         return found
 
     def _look_at(self, parts: Collection[Part]) -> bool:
-        """Finish those `parts` that have had enough sources. True if any of the rest has a reachable source."""
+        """Mark as finished those `parts` that need no more comparisons. True if one of the others has a reachable
+        source."""
         in_reach = False
         for part, awaited in self._awaited(parts).items():
             if awaited:
@@ -246,7 +255,8 @@ class PlanBootstrap:
         elapsed_s = max(0.001, (self._ports.clock.monotonic_ms() - self._began_ms) / 1000)
         received = self._ports.counters.get("records_received_in_repair", 0) - self._began_records
         size_bytes = self._ports.counters.get("exchange_bytes", 0) - self._began_bytes
-        # Nearly all data arrives in a partition's first comparison, so only those count for the estimate.
+        # Nearly all data arrives in a partition's first comparison. So estimate the time left from the partitions that
+        # have not had one.
         untouched = sum(not any(compared.values()) for compared in self.waiting.values())
         touched = self.total - untouched
         seconds_left = round(elapsed_s * untouched / touched, 1) if touched and self.waiting else None
@@ -275,5 +285,6 @@ class PlanBootstrap:
 
 
 def _sources(placed: JointPlacement) -> tuple[tuple[int, ...], ...]:
-    """Return a partition's groups of sources: this region's old replicas, and those of each region that gives it up."""
+    """Return the groups of members to copy a partition from: its old replicas, and any further ones in other
+    regions."""
     return (placed.bootstrap[0], *placed.given_up)

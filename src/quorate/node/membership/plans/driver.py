@@ -1,4 +1,4 @@
-"""Moves a *plan*, a staged change of the ring, through its stages. Every voter runs a driver, so any node may fail.
+"""Moves a *plan*, a staged change of the ring, through its stages. Every Paxos voter runs a driver, so any may fail.
 
 Twice a second, a voter checks whether gossip suggests that the next stage may begin (`advance`). It then waits in
 proportion to its position among the voters, so that usually only one proposes; Paxos settles any race. Before it
@@ -7,12 +7,13 @@ their progress to the first voter, so a plan with little data to move takes only
 
 The driver aborts a plan in two cases:
 
-- A joining node does not connect within a minute. After that stage only an operator may abort, because writes may then
-  depend on the new node.
-- A member stays unreachable during a change of `conflicts`, which needs all members and reduces availability.
+- A joining node does not connect within a minute. Once the node has connected, only an operator may abort, because
+  writes may then depend on it.
+- A member stays unreachable while a bucket's `conflicts` mode is changing. That change needs all members, and makes
+  writes less available while it lasts.
 
-After a loss of disks, a member vetoes any stage that could expose half a transaction
-(`node.transactions.emptied_check`).
+If members have lost their disks, moving data could expose a half-applied transaction. A member that detects this vetoes
+the next stage (`node.transactions.emptied_check`).
 """
 
 from __future__ import annotations
@@ -42,22 +43,23 @@ log = logging.getLogger(__name__)
 
 LOOK_INTERVAL_MS: Final = 500.0
 LOOK_SOON_MS: Final = 1.0
-"""The delay between a member's report and the next check, so that reports that arrive together need only one."""
+"""The delay between a member's progress report and the next check of the plan. It lets several reports share a
+check."""
 UNASKED: Final = 0
-"""The id of a `StandingReply` that is sent without a question."""
+"""The `id` of a progress report that a member sends without being asked."""
 BARRED: Final = (COUNT_MAX, 0)
-"""The value of `StandingReply.bootstrapped` that vetoes the next stage. No ring has this rank, so it also reads as "not
-finished"."""
+"""A member vetoes the next stage by sending this as `StandingReply.bootstrapped`. The value matches no real plan, so
+the member also counts as not having finished its bootstrap."""
 RANK_DELAY_MS: Final = 2_000.0
 STANDING_TIMEOUT_MS: Final = 1_000
 LEAVER_PATIENCE_MS: Final = 60_000.0
-"""How long the last stage waits for a leaving member that is unreachable."""
+"""How long the last stage waits for an unreachable member that the plan removes."""
 NEWCOMER_PATIENCE_MS: Final = 10_000.0
 """A joining node that has not connected after this long is reported as missing."""
 CONNECT_TIMEOUT_MS: Final = 60_000.0
 """A plan is aborted if a joining node has not connected after this long."""
 CONVERSION_PATIENCE_MS: Final = 5_000.0
-"""How long a change of `conflicts` waits for an unreachable member."""
+"""A change of a bucket's `conflicts` mode is aborted if a member is unreachable for this long."""
 
 
 class PlanDriver:
@@ -77,15 +79,17 @@ class PlanDriver:
         self._barring: tuple[int, ...] = ()
         """The members that vetoed the next stage when this node last asked."""
         self._may_since_ms: float | None = None
-        """Since when gossip has suggested that the next stage may begin."""
+        """The monotonic time since which gossip has suggested that the next stage may begin, or None if it does not."""
         self._busy = False
         self._plan = ""
         self._plan_since_ms = 0.0
         self._blocked: list[str] = []
         self._blocked_since_ms = 0.0
-        """Since when `_blocked` has been unchanged. Infinite once it has been logged."""
+        """When the list of obstacles, `_blocked`, last changed. Set to infinity after logging it, so that it is logged
+        once."""
         self._all_usable_ms = 0.0
-        """The time of the last check at which no change of `conflicts` was waiting for an unreachable member."""
+        """When a check last found no unreachable member blocking a change of a bucket's `conflicts` mode.
+        `CONVERSION_PATIENCE_MS` counts from this time."""
         self._soon = False
         self._reported: dict[int, StandingReply] = {}
         """The members' latest reports on the current plan."""
@@ -95,7 +99,7 @@ class PlanDriver:
         self._tick()
 
     def on_ring(self) -> None:
-        """Report this node's progress after it has switched to a newer ring, which may be a new stage."""
+        """Report this node's progress after it has switched to a newer ring, since that ring may begin a new stage."""
         transition, self._barring = self._view.ring.transition, ()
         if transition is None or transition.reads_before:
             self._reported = {}
@@ -124,7 +128,7 @@ class PlanDriver:
             self._look_soon()
 
     def obstacles(self) -> list[str]:
-        """Return a sentence with advice for each kind of unreachable member that blocks the current plan."""
+        """Return advice for the operator about the unreachable members that block the current plan."""
         newcomers_are_late = self._plan_age_ms() >= NEWCOMER_PATIENCE_MS
         return blocked_by(self._view, self._peers, self._rings, self._leavers_away(), newcomers_are_late)
 
@@ -154,7 +158,8 @@ class PlanDriver:
         return StandingReply(number, confirmed, bootstrapped)
 
     def _judge(self, answers: dict[int, Any]) -> Waiting | None:
-        """Return what the next stage is waiting for. Direct `answers` override gossip and earlier reports."""
+        """Return what the next stage is waiting for, or None. The members' direct `answers` override gossip and
+        reports."""
         forced = self._rings.chain.confirmed.forced
         confirmed: dict[int, int] = {}
         bootstrapped: dict[int, int] = {}
@@ -189,11 +194,12 @@ class PlanDriver:
             self._ports.scheduler.call_later(LOOK_SOON_MS, self._looked_for)
 
     def _looked_for(self) -> None:
-        self._soon = self._busy  # If the driver is busy, check again when it has finished.
+        # A busy driver skips the check below. Leave `_soon` set in that case, so that `_rest` repeats the check.
+        self._soon = self._busy
         self._look()
 
     def _rest(self) -> None:
-        """Finish a round of questions or a proposal, and run a check that was postponed for it."""
+        """Mark the driver as idle after asking the members or proposing, and schedule any check that it had to skip."""
         self._busy = False
         self._may_since_ms = None
         if self._soon:
@@ -230,13 +236,14 @@ class PlanDriver:
             self._may_since_ms = now_ms
         waited_ms = now_ms - self._may_since_ms
         if waited_ms < LEAVER_PATIENCE_MS and not self._view.joint.reads_before and self._leavers_away():
-            return  # The last stage removes those members, and they may still hold hints.
+            # Wait for unreachable leaving members before the plan ends and removes them: they may still hold hints.
+            return
         if waited_ms >= rank * RANK_DELAY_MS:
             self._busy = True
             ask(self._peers, self._view.other_numbers, StandingAsk, STANDING_TIMEOUT_MS, self._asked)
 
     def _log_obstacles(self) -> None:
-        """Log the members that block the plan, once they have been the same for a while."""
+        """Log the unreachable members that block the plan, once that list has been unchanged for a while."""
         now_ms = self._ports.clock.monotonic_ms()
         blocked = self.obstacles() if self._peers.unusable() else []
         if blocked != self._blocked:
@@ -287,7 +294,7 @@ class PlanDriver:
 
 
 def _unmoved(present: ClusterMetadata, plan: str, stage: Stage) -> ClusterMetadata:
-    """Return `present`. Raises `CallerError` unless `plan` is still at this `stage`."""
+    """Return the metadata `present` unchanged if it still has `plan` at this `stage`. Otherwise raise `CallerError`."""
     now = present.ring.transition
     if now is None or (now.plan, now.stage) != (plan, stage):
         raise CallerError("somebody else has moved the plan on")

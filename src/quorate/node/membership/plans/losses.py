@@ -25,15 +25,15 @@ _SENTENCES: Final[dict[Extent, str]] = {
 
 
 class Loss(msgspec.Struct, frozen=True):
-    """What one bucket loses. If `bucket` is None, it concerns all buckets that use the defaults."""
+    """What one bucket loses. A `bucket` of None stands for all buckets that use the default settings."""
 
     bucket: str | None
     loses: Extent
-    """`all` is every key, `partitions` is the keys of some partitions, `last_writes` is possibly recent writes."""
+    """"all": every key. "partitions": the keys of some partitions. "last_writes": possibly the most recent writes."""
 
 
 def losses(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> list[Loss]:
-    """Return what each bucket loses if the `stopped` members never return. `side` is the ring that has them."""
+    """Return what each bucket loses if the `stopped` members never return. `side` is the ring before their removal."""
     return [Loss(shown_bucket(name), extent) for name, extent in extents(metadata, side, stopped).items()]
 
 
@@ -65,7 +65,7 @@ def loss_warnings(found: Sequence[Loss]) -> list[str]:
 
 
 def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> list[str]:
-    """Return a sentence for each bucket that loses the last of the regions to which it is confined."""
+    """Return a warning for each bucket that is confined to certain regions, if none of them has members in `after`."""
     had, has = ({member.region for member in side.members} for side in (before, after))
     return [
         f"{listed([name])}: no node remains in"
@@ -98,7 +98,10 @@ def _named(bucket: str | None) -> str:
 def _extent(
     views: Sequence[JointPlacements], quorum: Quorum, properties: BucketProperties, stopped: frozenset[int]
 ) -> Extent | None:
-    """Return how much a bucket loses with `stopped`, or None. `views` are the placements as each region sees them."""
+    """Return how much a bucket loses if the `stopped` members never return, or None if it loses nothing.
+
+    `views` holds the replica placements of each region.
+    """
     partitions = range(views[0].ring.partitions)
     emptied = [stopped.issuperset(views[0].of(partition, quorum.scheme).all_replicas) for partition in partitions]
     if any(emptied):
@@ -108,11 +111,11 @@ def _extent(
 
 
 def _may_lose_writes(view: JointPlacements, quorum: Quorum, strict: bool, stopped: frozenset[int]) -> bool:
-    """True if the `stopped` members alone could have acknowledged a write in this view's region."""
+    """True if a write in the region of `view` could have received all its W acknowledgements from `stopped` members."""
     ring, scheme = view.ring, quorum.scheme
     if strict:
         groups = [view.of(partition, scheme).read_replicas for partition in range(ring.partitions)]
-    else:  # Any member of the region can be a fallback.
+    else:  # With a sloppy quorum, any member of the region may have acknowledged a write as a fallback.
         members = members_by_region(ring.members)[region_of(ring, view.of(0, scheme).read_replicas[0])]
         groups = [tuple(member.number for member in members)]
     return any(len(stopped.intersection(group)) >= min(quorum.w, len(group)) for group in groups)

@@ -1,7 +1,7 @@
 """Explains to the operator which unreachable members block a ring change (a *plan*), and what to do about each.
 
-A plan tolerates unreachable members as far as the rules of `advance` allow. The others are named in the reply to the
-command, and wherever the plan is shown.
+A plan can finish without some members, as far as the rules of `advance` allow. An unreachable member that the plan does
+need is named in the reply to the command, and wherever the plan is shown.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from quorate.node.membership.view import NodeView
 from quorate.node.store import MembershipChange
 
 CONNECTING_MS: Final = 1_000.0
-"""The time within which running members connect after this node has started."""
+"""How long to wait for a majority to connect. A node that has just started needs up to this long to reach its peers."""
 LOOK_INTERVAL_MS: Final = 50.0
 
 
@@ -48,7 +48,7 @@ async def no_majority(ports: Ports, peers: Peers, rings: CurrentRing) -> Failure
 def blocked_by(
     view: NodeView, peers: Peers, rings: CurrentRing, leavers_away: Collection[int], newcomers_are_late: bool
 ) -> list[str]:
-    """Return a sentence with advice for each kind of unreachable member that blocks the current plan."""
+    """Return advice about the unreachable members that block the current plan: one message for each kind of problem."""
     transition = view.ring.transition
     if transition is None:
         return []
@@ -86,9 +86,10 @@ def blocked_by(
 
 
 def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: MembershipChange) -> list[str]:
-    """Return why the plan in `begun` could not finish with the members that are reachable now, or an empty list.
+    """Return why a proposed plan could not finish with the members that are reachable now, or an empty list.
 
-    Such a plan should not begin: it would have to be aborted, and its joining nodes could then not join again.
+    `begun` is the metadata that would begin the plan. Such a plan should not begin: it would have to be aborted, and
+    its joining nodes could then not join again.
     """
     down = peers.unusable()
     transition = begun.ring.transition
@@ -108,7 +109,8 @@ def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: Memb
 
 
 def removal_of(view: NodeView, lost: Collection[int], may_plan: bool = True) -> str:
-    """Return the command that removes the `lost` members. If the current plan can be aborted, it applies after that."""
+    """Return the command that removes the `lost` members. It assumes that a plan that can be aborted is aborted
+    first."""
     before = view.joint.reads_before
     members = view.read_ring.members if before else view.ring.members
     return removal(members, lost, [quorum.before.n if before else quorum.n for quorum in view.quorums], may_plan)

@@ -56,7 +56,7 @@ class Share(msgspec.Struct, frozen=True):
     owned_before: int
     owned_after: int
     copies: dict[Scheme, tuple[int, int]]
-    """For each replica placement in use (`Scheme`), how many partitions the member stores before and after."""
+    """For each group of buckets with the same n and regions, how many partitions the member stores before and after."""
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -70,15 +70,15 @@ class Plan(msgspec.Struct, frozen=True):
     stopped: list[int]
     moves: list[Move]
     fewest_moves: int
-    """The lower bound on the number of tokens that must move."""
+    """The fewest partitions that must change owner to balance the ring. `moves` may be slightly longer."""
     copied: dict[Scheme, int]
-    """For each replica placement in use (`Scheme`), the number of partition copies that must be made."""
+    """For each group of buckets with the same n and regions, how many partition copies the plan must make."""
     shares: list[Share]
     warnings: list[str]
     """What the operator should know before committing the plan."""
 
     def flows(self) -> dict[tuple[int, int], int]:
-        """Count the tokens that move, by (source, target) member."""
+        """Count the partitions that change owner, by (old owner, new owner)."""
         counted = Counter((move.source, move.target) for move in self.moves)
         return {flow: counted[flow] for flow in sorted(counted)}
 
@@ -173,10 +173,11 @@ def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quor
 
 
 def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum]) -> tuple[StagedRing, list[str]]:
-    """Return the ring to force after the members `lost` are permanently gone, and warnings about lost data.
+    """Return the ring that `quorate force` installs to remove the `lost` members, and warnings about lost data.
 
-    A running plan ends with the replicas that reads use now. A new plan then moves the data to the survivors, even if
-    they are fewer than n. Raises `CallerError` if `lost` are not members, or are all of them.
+    Any running plan is ended first, keeping the replicas that reads use now. The returned ring begins a new plan, which
+    moves the data to the survivors even if they are fewer than n. Raises `CallerError` if `lost` includes a non-member,
+    or all members.
     """
     if not lost:
         raise CallerError("name the members that are lost for good")
@@ -187,7 +188,8 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
     if ring.transition is not None:
         given_up += ring.transition.stopped
         read = ring.transition.before if ring.transition.reads_before else ring.transition.after
-        # Keep the version: recovering voters compute from a forced ring's version which ring it was based on.
+        # End the running plan without raising the version. A forced ring must be exactly `FORCED_VERSIONS` above the
+        # last real ring, because `paxos.voting_rights` relies on that difference.
         owing = [*ring.transition.leaving, *ring.transition.joining]
         steady = msgspec.structs.replace(steady_ring(ring, read, owing), version=ring.version)
     survivors = [member for member in steady.members if member.number not in given_up]
@@ -201,9 +203,9 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
 
 
 def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
-    """Return the ring that begins `plan`. If no replica changes and `staged` is false, that is already the final ring.
+    """Return the ring that begins `plan`. Raises `CallerError` if `ring` is not the version that the plan was based on.
 
-    Raises `CallerError` if `ring` is not the version that the plan was based on.
+    If no replica changes, the stages are skipped and the final ring is returned, unless `staged` is true.
     """
     check_steady(ring)
     if ring.version != plan.version:
@@ -211,7 +213,8 @@ def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
             f"plan {plan.id} was made for ring version {plan.version}, and it is {ring.version} now: plan again"
         )
     joint = begin(ring, plan.id, plan.after, plan.stopped)
-    # Check every possible n, so that the result does not depend on which buckets exist.
+    # Skip the stages only if no replica changes for any possible n. The result then does not depend on which buckets
+    # exist.
     placements = JointPlacements(joint)
     if staged or any(placements.changes(n) for n in range(1, min(REPLICAS_MAX, len(joint.members)) + 1)):
         return joint
@@ -258,9 +261,9 @@ def _plan(ring: StagedRing, kind: Kind, members: list[Member], quorums: Sequence
 
 
 def _moves(before: list[int], after: list[int], members: Sequence[Member]) -> tuple[list[Move], int]:
-    """Return the tokens that move within one region, and the lower bound on their number."""
+    """Return the partitions that change owner within one region, and the fewest that would have to."""
     if not before:
-        return [], 0  # The region is new.
+        return [], 0  # The region is new, so its partitions have no previous owners.
     both = enumerate(zip(before, after, strict=True))
     moves = [Move(partition, old, new) for partition, (old, new) in both if old != new]
     fewest = fewest_moves(Counter(before), members, len(before))
@@ -346,7 +349,7 @@ def _plan_id(ring: StagedRing, kind: Kind, after: Side, stopped: Sequence[int]) 
 
 
 def _shares(placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme]) -> list[Share]:
-    """Return each member's share before and after the plan, starting with the current members."""
+    """Return how many partitions each member owns and stores, before and after the plan. Joining members come last."""
     transition = joint.transition
     assert transition is not None
     owned = [tokens_by_member(side) for side in (transition.before, transition.after)]
@@ -365,11 +368,13 @@ def _shares(placements: JointPlacements, joint: StagedRing, schemes: Sequence[Sc
 def _warnings(
     placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme], stopped: Sequence[int]
 ) -> list[str]:
-    """Return a warning for each replica placement in which some partition has only `stopped` replicas."""
+    """Return warnings about the partitions whose replicas are all among the `stopped` members, and so lose their
+    data."""
     found = []
     for scheme in schemes:
         if is_copied(scheme):
-            continue  # Other regions have copies; `losses` reports on these buckets.
+            # Other regions keep copies of these buckets, so the data may survive. The module `losses` covers them.
+            continue
         orphaned = sum(
             count for (before, _), count in placements.changes(scheme).items() if all(one in stopped for one in before)
         )

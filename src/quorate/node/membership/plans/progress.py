@@ -1,4 +1,4 @@
-"""The reports behind `quorate transfers` and `quorate members`."""
+"""Builds the reports of `quorate members`, and of `quorate transfers`, which shows the running ring change (*plan*)."""
 
 from __future__ import annotations
 

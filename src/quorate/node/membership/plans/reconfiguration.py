@@ -1,7 +1,8 @@
 """The operator's commands for membership: plan, commit, abort and force.
 
-`plan` only shows what a change would do. `commit` computes the plan again on the current ring, and begins it only if it
-has the id that was shown. After that, `driver` moves it through its stages on any member.
+A *plan* is a staged change of the ring, such as a join. The command `plan` only shows what the change would do.
+`commit` computes the plan again on the current ring, and begins it only if it has the id that was shown. The module
+`driver` then moves the plan through its stages. `force` removes lost members without a Paxos majority.
 """
 
 from __future__ import annotations
@@ -111,7 +112,8 @@ class Reconfiguration:
         made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
 
         def begun(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
-            # Reuse the plan across attempts: on a busy machine, computing it can outlast the peers' timeout.
+            # Paxos calls this on every attempt. Cache the plan: on a busy machine, computing it can outlast the peers'
+            # timeout.
             if not made or made[0][0] != present:
                 made[:] = [(present, begin(survey, present))]
             return made[0][1]
@@ -191,7 +193,8 @@ class Reconfiguration:
         self._survey.take(numbers, remedy, on_survey)
 
     def _lost_members(self, lost: list[str]) -> list[int]:
-        """Return the numbers of the members that a force names. Raises `CallerError`."""
+        """Return the member numbers for the names in `lost`. Raises `CallerError` if there are none, or one is this
+        node."""
         numbers = [number for name in lost for number in self._members_called(name)]
         if self._ports.number in numbers:
             raise CallerError("this node is named as lost. Run the command on another node, with --node")
@@ -200,7 +203,8 @@ class Reconfiguration:
         return numbers
 
     def _unless_running(self, numbers: list[int], advice: str, reply: Reply, go_on: Callable[[], None]) -> None:
-        """Call `go_on` if no reachable node gets an answer from these members. Otherwise fail with `advice`."""
+        """Call `go_on` if no node can reach any of the members `numbers`. Otherwise reply with an error and
+        `advice`."""
         names = self._peers.names
 
         def on_found(present: Present, _tried: int) -> None:
@@ -271,7 +275,9 @@ class Reconfiguration:
         found, buckets = plan_with_copies(present, lambda used: self._planned(present.ring, change, used))
         if change.kind == "rename":
             check_unnamed(change.region or "", buckets)
-            if present.ring.further:  # A bucket tied to a lost region of that name would move without a data copy.
+            # Check the new name too. A bucket may still list a lost region of that name, and would move here without
+            # its data.
+            if present.ring.further:
                 check_unnamed(change.by, buckets)
         else:
             check_kept(present, found.after, buckets, change.stopped)
@@ -315,7 +321,7 @@ class Reconfiguration:
         ]
 
     def _newcomers_of(self, change: MembershipChange, last_number: int) -> list[Member]:
-        """Return the candidates that `change` admits, as members with new numbers."""
+        """Return the waiting nodes that `change` adds, as members numbered from `last_number` + 1."""
         if change.kind == "join" and change.region is not None:
             candidates = self._candidates.in_region(change.region)
         elif change.kind == "join":
@@ -386,7 +392,11 @@ class Reconfiguration:
 
 
 def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
-    """Apply the operator's `remedy` to `begun`. Raises `CallerError` if transactions could stay half-applied."""
+    """Return `begun`, the metadata that starts a plan, with the operator's `remedy` applied (such as deleting buckets).
+
+    Raises `CallerError` if removing lost members could leave transactions half-applied, and `remedy` does not cover
+    that.
+    """
     if blocked := refusal(begun, survey, remedy):
         raise CallerError(f"nothing was changed: {blocked[0]}")
     return remedied(begun, remedy)
@@ -395,7 +405,10 @@ def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterM
 def _forced_with_cost(
     present: ClusterMetadata, lost: list[int], remedy: Remedy
 ) -> tuple[ClusterMetadata, dict[str, Any]]:
-    """Return the metadata after a force, and a document with its `warnings` and `losses`. Raises `CallerError`."""
+    """Return the metadata after `quorate force` removes the `lost` members, and a report of the data that this loses.
+
+    Raises `CallerError`.
+    """
     after, warnings = forced(present, lost)
     assert after.ring.transition is not None, "a force begins a plan"
     at_risk = losses(after, after.ring.transition.before, after.ring.stopped)

@@ -1,4 +1,4 @@
-"""Checks and describes what a ring change means for regions: which join or leave, and which buckets lose them all."""
+"""Checks and describes a ring change's effect on regions: which join or leave, and which buckets are left with none."""
 
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ def is_renaming(ring: Ring, after: Side) -> bool:
 
 
 def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -> Side:
-    """Return `after` with a first region, the one that decides `conflicts=none` buckets, that is large enough.
+    """Return the ring `after`, with its regions reordered if the first one becomes too small.
 
-    The first region stays first unless it leaves, or shrinks below their n. It is then replaced by the next region with
-    enough nodes, or else by the largest.
+    The first region decides the writes of `conflicts=none` buckets. It stays first unless it leaves, or shrinks below
+    the n of those buckets. It is then replaced by the next region with enough nodes, or else by the largest.
     """
     counts = [found.n for found in metadata.buckets.all_properties().values() if found.serialised]
     had, sizes = sizes_of(before), sizes_of(after)
@@ -58,9 +58,10 @@ def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -
 
 
 def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stopped: bool = False) -> None:
-    """Raise `CallerError`, naming the command to run first, if the plan removes all regions that store some bucket.
+    """Raise `CallerError` if the change removes every region that stores some bucket. The error says what to do first.
 
-    That is allowed if the regions have `stopped` for good, because there is then nothing left to move.
+    With `stopped`, those regions are permanently lost, and have no data left to move. The change is then allowed if a
+    remaining region has n nodes.
     """
     lost = _lost(present, after, table)
     if not lost:
@@ -81,7 +82,7 @@ def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stoppe
 
 
 def _lost(present: ClusterMetadata, after: Side, table: BucketTable) -> list[Kept]:
-    """Return the buckets whose regions all leave."""
+    """Return the buckets that are stored only in regions that have no members in `after`."""
     staying = members_by_region(after.members)
     if all(region in staying for region in members_by_region(present.ring.members)):
         return []
@@ -99,7 +100,7 @@ def _named(lost: list[bytes]) -> str:
 
 
 def check_unnamed(region: str, table: BucketTable) -> None:
-    """Raise `CallerError` if a bucket's `regions` include `region`, a name that a rename would add or remove."""
+    """Raise `CallerError` if any bucket's `regions` property lists `region`. Checked before a region is renamed."""
     for name, properties in table.all_properties().items():
         if region in properties.region_names:
             raise CallerError(

@@ -20,7 +20,8 @@ from quorate.node.membership.workers import by_host
 def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[int], may_plan: bool = True) -> str:
     """Return the command, or a choice of two, that removes all `lost` members.
 
-    `counts` are the values of n in use. `may_plan` is false if the remaining members cannot start a plan.
+    `counts` are the values of n in use. If `may_plan` is false, the remaining members cannot run `leave` or `replace`,
+    so the command is `force`.
     """
     regions = members_by_region(members)
     gone = [region for region, found in regions.items() if all(member.number in lost for member in found)]
@@ -37,8 +38,7 @@ def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[i
 
 
 def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
-    """Return the names of the `lost` members for a command. A host's name replaces those of its workers if all are
-    lost."""
+    """Return the names of the `lost` members for use in a command. If all workers of a host are lost, name the host."""
     names: list[str] = []
     for name, workers in by_host(members, lambda member: (member.name, member.host)):
         gone = [member.name for member in workers if member.number in lost]
@@ -47,9 +47,10 @@ def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
 
 
 def shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence[int]) -> str:
-    """Return why `after` has too few members or hosts for some n in `counts`, where `before` had more; otherwise "".
+    """Return an error text if going from `before` to `after` leaves too few members or hosts, or else "".
 
-    Each region is checked separately. One that leaves as a whole is ignored, because the other regions have its data.
+    There are too few if their number falls, and ends below some n in `counts`. Each region is checked separately. A
+    region that leaves as a whole is ignored, because the other regions have its data.
     """
     regions, left = members_by_region(before), members_by_region(after)
     several = len({**regions, **left}) > 1

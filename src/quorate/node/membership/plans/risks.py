@@ -1,4 +1,4 @@
-"""Finds the buckets that could lose acknowledged writes with a single host, and a remedy for each.
+"""Finds the buckets in which the loss of a single host could lose acknowledged writes, and a remedy for each.
 
 If some partition has W replicas with the same `host` label, a write may exist only on that host. Buckets whose r or w
 exceeds the number of members are reported too, because they refuse all requests.
@@ -26,7 +26,8 @@ ADD_HOST = "Add a host: `quorate start --join HOST:PEERPORT` there, then `quorat
 
 
 class Risk(msgspec.Struct, frozen=True):
-    """A risk to one bucket, with its remedy. If `bucket` is None, it concerns all buckets that use the defaults."""
+    """A risk to one bucket, with its remedy. A `bucket` of None stands for all buckets that use the default
+    settings."""
 
     bucket: str | None
     text: str
@@ -40,7 +41,8 @@ def refused_for_good(metadata: ClusterMetadata) -> list[Risk]:
     ring, quorums = metadata.ring, metadata.quorums()
     left = nodes_of_largest(ring.members if ring.transition is None else ring.transition.after.members)
     found = []
-    # Each remedy must be valid in its turn: first buckets without their own n, then the defaults, then the rest.
+    # Order the suggested commands so that each is valid after those before it. Buckets that inherit the default n come
+    # first, then the defaults, then buckets with their own n.
     order = sorted(
         quorums, key=lambda name: 1 if name == DEFAULTS else 2 * (metadata.buckets.settings(name).n is not None)
     )
@@ -75,7 +77,7 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
             crowds[scheme] = max(
                 (_most_on_one_host(found, scheme, host_of), region)
                 for found, region in zip(seen, regions, strict=True)
-                # Skip the regions that use another region's replicas.
+                # Skip a region that does not store these buckets: its clients use another region's replicas.
                 if region_of[found.of(0, scheme).read_replicas[0]] == region
             )
         crowd, region = crowds[scheme]
@@ -100,7 +102,10 @@ def _most_on_one_host(placements: JointPlacements, scheme: Scheme, host_of: dict
 
 
 def _risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts: int, copies: int) -> Risk:
-    """Describe the risk to a bucket that has `crowd` replicas on one host. `copies` is the default n."""
+    """Describe the risk to a bucket that has `crowd` replicas of some partition on one host.
+
+    `changes` is true while its quorum is being changed. `copies` is the default n for a cluster of this size.
+    """
     bucket, which = shown_bucket(name), bucket_argument(name)
     n, w = quorum.n, quorum.w
     if changes:

@@ -1,10 +1,11 @@
 """Derives each ring version of a *plan*: a change from one set of members and owners (a *side*) to another.
 
-`dynamo.ring.transition` describes the stages, and `advance` says when one may end. A plan can be aborted until
-READ_NEW. After that it can only go forward, because data that was read from the new side must stay readable.
+The stages are CONNECT (new members connect), READ_OLD (write both sides, read the old) and READ_NEW (write both, read
+the new). `advance` says when a stage may end. A plan can be aborted until READ_NEW. After that it can only go forward,
+because data that was read from the new side must stay readable.
 
-Two stages write to both sides, because nodes can be one version apart: with only one, a read of the new side could miss
-a write to the old side. Changes that affect no preference list, such as a new address, need no stages.
+Nodes can be one version apart. That is why two stages write to both sides: with only one, a read of the new side could
+miss a write to the old side. Changes that affect no preference list, such as a new address, need no stages.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from quorate.base.members import Departed, Member
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, Transition, side_of
 
 FORCED_VERSIONS = 1 << 20
-"""The amount by which a forced ring raises the version, to stay clear of anything that the lost majority may have
-decided. At one change a minute, that would take two years."""
+"""`quorate force` raises the ring version by this much, to get past any version that the lost members may have decided
+unseen. At one change a minute, they would need two years to get that far."""
 LONG_AGO_MS = 1
 
 
@@ -45,7 +46,8 @@ def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> S
 
 
 def connecting(ring: StagedRing) -> StagedRing:
-    """Return the first ring of a plan in the stage CONNECT if the plan adds members, or else unchanged."""
+    """Given the first ring of a plan, return it in the stage CONNECT if the plan adds members. Otherwise return it as
+    is."""
     transition = ring.transition
     if transition is None or not transition.joining:
         return ring
@@ -53,7 +55,10 @@ def connecting(ring: StagedRing) -> StagedRing:
 
 
 def next_stage(ring: StagedRing, away: Collection[int] = (), wall_ms: int = LONG_AGO_MS) -> StagedRing:
-    """Return the ring of the next stage. `away` are the members unreachable at the time of decision, `wall_ms`."""
+    """Return the ring of the plan's next stage, or the final ring after the last stage.
+
+    `away` are the leaving members that are unreachable now, and `wall_ms` is the time. The final ring records both.
+    """
     transition = ring.transition
     assert transition is not None, "a steady ring has no next stage"
     version = ring.version + 1
@@ -72,9 +77,9 @@ def next_stage(ring: StagedRing, away: Collection[int] = (), wall_ms: int = LONG
 def abort(ring: StagedRing) -> StagedRing:
     """Return the ring that cancels the current plan. Raises `CallerError` if there is none, or it has reached READ_NEW.
 
-    Every write acknowledged so far is also on the old side, or in hints for it. A joining node may hold such hints, so
-    it may connect later to deliver them. Its other data came from the members, so tombstone collection need not wait
-    for it.
+    Every write acknowledged so far is on the old replicas, or in hints for them. A joining node may hold such hints, so
+    it is allowed to connect later and deliver them. Its other data came from the members, so it is recorded as having
+    left long ago, and does not delay the removal of tombstones.
     """
     transition = ring.transition
     if transition is None:
@@ -90,8 +95,9 @@ def abort(ring: StagedRing) -> StagedRing:
 def steady_ring(ring: StagedRing, side: Side, away: Collection[int] = (), wall_ms: int = LONG_AGO_MS) -> StagedRing:
     """Return the next ring, without a plan, and with the members and owners of `side`.
 
-    All other members are recorded as departed, except joining nodes that were still in CONNECT and so took no write. A
-    departed member may still hold unique data if it is `away`, was declared lost, or leaves with its whole region.
+    All other members are recorded as departed, except joining nodes that were still in CONNECT and so received no
+    write. A departed member may hold the only copy of some data if it is `away` (unreachable), was declared lost, or
+    leaves with its whole region. Such a member is recorded with the time `wall_ms`.
     """
     staying = {member.number: True for member in side.members}
     regions = {member.region: True for member in side.members}
@@ -113,7 +119,8 @@ def steady_ring(ring: StagedRing, side: Side, away: Collection[int] = (), wall_m
 
 
 def forced(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> StagedRing:
-    """Return the first ring of a forced plan, at a version that no lost majority can have reached."""
+    """Return the first ring of a plan begun by `quorate force`, at a version that the lost members cannot have
+    reached."""
     joint = begin(ring, plan, after, stopped)
     assert joint.transition is not None
     version = ring.version + FORCED_VERSIONS
@@ -150,7 +157,7 @@ def move_member(ring: StagedRing, member: Member) -> StagedRing:
 
 
 def _moved(members: Sequence[Member], moved: Member) -> list[Member]:
-    """Return `members` with the name and addresses of `moved`. Weights stay, since a plan may be changing them."""
+    """Return `members` with one entry replaced by `moved`. The entry keeps its weight, which a plan may be changing."""
     return [msgspec.structs.replace(moved, weight=one.weight) if one.number == moved.number else one for one in members]
 
 
@@ -163,7 +170,7 @@ def _writable(ring: StagedRing) -> list[Member]:
 
 
 def _everybody(before: Sequence[Member], after: Sequence[Member]) -> list[Member]:
-    """Return the members of both sides. One that is on both is taken from `after`."""
+    """Return the members of both sides. For a member on both, use its entry in `after`."""
     found = {member.number: member for member in before}
     found.update({member.number: member for member in after})
     return list(found.values())

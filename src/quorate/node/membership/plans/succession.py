@@ -36,16 +36,20 @@ UNDER_WAY = "n, r and w cannot be changed while plan"
 
 
 Wished = Callable[[Sequence[Quorum]], Plan]
-"""Builds the plan for an operator's change, given the quorums that buckets will have after it."""
+"""A function that plans an operator's change of members, given the quorums that the buckets will have afterwards."""
 
 
 def hosts_of(members: Sequence[Member]) -> int:
-    """Count the hosts in the largest region, which determine the default n. A machine's workers count as one."""
+    """Count the hosts in the region that has the most. This determines the default n. Workers of a host count as
+    one."""
     return max(len(by_host(found, lambda one: (one.name, one.host))) for found in members_by_region(members).values())
 
 
 def plan_with_copies(present: ClusterMetadata, wished: Wished) -> tuple[Plan, BucketTable]:
-    """Return the plan and the bucket table after it. New hosts may raise the default n. Raises `CallerError`."""
+    """Return the plan that `wished` builds, and the bucket properties that apply after it. Raises `CallerError`.
+
+    If the plan adds enough hosts to raise the default n, it is built again with the higher n.
+    """
     plan, table = wished(quorums(present)), present.buckets
     copies = copies_for(hosts_of(plan.after.members))
     if copies <= table.copies:
@@ -73,9 +77,11 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
         # Rename in one step. During a plan, the old and the new name would look like two regions.
         return replace(present, ring=steady_ring(present.ring, plan.after))
     plan = replace(plan, after=with_deciding_region(wanted, side_of(present.ring), plan.after))
-    # Where several regions decide together, adding or removing one changes the size of a majority.
+    # Try out the plan's first ring, to see whether it changes any quorum. It can do so without a new n, r or w: if
+    # several regions vote together, adding or removing one changes the size of their majority.
     begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
-    check_regions(begun.ring.members)  # The old and new regions together must not exceed the limit.
+    # During the plan, both the old and the new regions exist, so the limit applies to them together.
+    check_regions(begun.ring.members)
     ring = connecting(start(present.ring, plan, staged=_has_sides(begun) or _changes_first(begun)))
     return _bootstrap_next_first(
         replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
@@ -89,7 +95,10 @@ def _changes_first(begun: ClusterMetadata) -> bool:
 
 
 def _bootstrap_next_first(begun: ClusterMetadata) -> ClusterMetadata:
-    """Set `Transition.fills_next_first` if needed. It is stored, since plans begun by older releases lack it."""
+    """If the plan moves a bucket's leases to another region, record that this region must first copy from the old one.
+
+    The flag is stored in the ring rather than derived, because plans that older releases began do no such copying.
+    """
     transition = begun.ring.transition
     if transition is None or not _changes_first(begun):
         return begun
@@ -102,16 +111,16 @@ def _has_sides(metadata: ClusterMetadata) -> bool:
 
 
 def with_buckets(present: ClusterMetadata, buckets: BucketTable) -> ClusterMetadata:
-    """Return the next metadata for the bucket table `buckets`: a single new version, or a plan if a quorum changes.
+    """Return the next metadata, with the bucket properties `buckets`. If they change a quorum, it begins a plan.
 
-    Raises `CallerError` if that needs a plan while another is under way.
+    Raises `CallerError` if a plan is needed while another is under way.
     """
     wanted = replace(present.next_version(), buckets=buckets)
     return _planned(present, buckets, present.buckets) if _differ(present, wanted) else wanted
 
 
 def converting(present: ClusterMetadata, buckets: BucketTable, bucket: bytes) -> ClusterMetadata:
-    """Return the metadata that begins the plan to convert `bucket` to another `conflicts`. Raises `CallerError`."""
+    """Return the metadata that begins a plan to change the `conflicts` mode of `bucket`. Raises `CallerError`."""
     return _planned(present, buckets, replace(present.buckets, converts=bucket))
 
 
@@ -121,9 +130,10 @@ def switch_begun(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
 
 
 def switch_ended(present: ClusterMetadata, bucket: bytes, since: int, buckets: BucketTable | None) -> ClusterMetadata:
-    """Return the next metadata, which removes the mark that `switch_begun` set on `bucket` at version `since`.
+    """Return the next metadata, which ends the change of `conflicts` that `switch_begun` started at version `since`.
 
-    `buckets` is the new table, or None to cancel the change. Raises `CallerError` if the mark is gone already.
+    `buckets` holds the new bucket properties, or is None to cancel the change. Raises `CallerError` if the change has
+    ended already.
     """
     if present.switching.get(bucket) != since:
         raise CallerError("conflicts was changed at the same time; repeat the command")
@@ -140,7 +150,10 @@ def converted_bucket(metadata: ClusterMetadata) -> bytes | None:
 
 
 def check_beside_conversion(present: ClusterMetadata, buckets: BucketTable) -> None:
-    """Raise `CallerError` if `buckets` changes `conflicts` or `strict` in a way that affects the current conversion."""
+    """Raise `CallerError` if `buckets` changes `conflicts` or `strict` for a bucket that is being converted.
+
+    The defaults are checked too, because the bucket may inherit from them.
+    """
     converted, transition = converted_bucket(present), present.ring.transition
     if converted is None or transition is None:
         return
@@ -194,10 +207,14 @@ def forced(present: ClusterMetadata, lost: Sequence[int]) -> tuple[ClusterMetada
 
 
 def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
-    """Raise `CallerError` if a bucket's n, r or w changes outside a complete plan. Reads could then miss writes."""
+    """Raise `CallerError` if `after` changes a bucket's n, r or w without passing through all stages of a plan.
+
+    Reads could then miss acknowledged writes.
+    """
     was, now = before.ring.transition, after.ring.transition
     if freed := set(before.bucket_epochs.closed or ()) - after.bucket_epochs.buckets.keys():
-        # No member holds data of these buckets, so their quorums may change freely.
+        # Exempt these buckets from the check: no member holds any of their data, so their quorums may change without a
+        # plan.
         kept = {name: one for name, one in before.buckets.buckets.items() if name not in freed}
         kept |= {name: one for name, one in after.buckets.buckets.items() if name in freed}
         before = replace(before, buckets=replace(before.buckets, buckets=kept))
