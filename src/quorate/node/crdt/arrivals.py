@@ -1,11 +1,11 @@
 """Remembers a key's clock from before a put reached this node indirectly.
 
-Repair, or an increment that has read the put, can overtake the put's own message. When that message arrives, the record
-does not show whether its elements were written before or after the put, and with skewed clocks their times do not
-either. The earlier clock does (`node.plain.second_round`).
+A put can arrive through repair, or with an increment that has read it, before its own message does. When that message
+arrives, the replica must decide which *elements* (fields, members or counters) were written before the put. Their times
+cannot show that, because clocks may be skewed. The remembered clock does (`node.plain.second_round`).
 
-Without an entry, the replica reports the elements. The put then removes them, or has an unknown outcome if they may be
-later.
+If no clock is remembered, the replica reports the elements to the put's coordinator. The put then removes them, or has
+an unknown outcome if they may be later.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ NOTHING_KNOWN: Final[VersionVector] = {}
 
 
 def _shows_race(known: VersionVector, theirs: Record) -> bool:
-    """True if `theirs` brings a put that may not have replaced everything else."""
+    """True if `theirs` covers a put that the clock `known` lacks, and other writes may have raced with that put."""
     is_alone = len(theirs.siblings) == 1 and not has_names(theirs.elements) and descends(theirs.clock, known)
     if is_alone and not covers(known, *theirs.siblings[0].dot):
         return False
@@ -43,10 +43,11 @@ class Arrivals:
         self.raced: OrderedDict[bytes, None] = OrderedDict()
         """The keys in which a put has raced with other writes, and may yet replace them (`node.crdt.open_puts`)."""
         self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
-        """True while this node bootstraps the key, because older elements may then arrive after a put."""
+        """Returns True while this node is still copying the key from other replicas. No clock is remembered then,
+        because elements that are older than a put may arrive after it."""
 
     def note(self, key: bytes, known: VersionVector, theirs: Record) -> None:
-        """Record that this node merges `theirs` into a record with the clock `known`."""
+        """Remember `known`, the key's clock before `theirs` is merged, for each put that is new in `theirs`."""
         for sibling in theirs.siblings:
             actor, counter = sibling.actor, sibling.counter
             if not covers(known, actor, counter) and not self.may_lack_writes(key):

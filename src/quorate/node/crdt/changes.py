@@ -37,16 +37,20 @@ infinite, so a sorted set encodes both the increment and the outcome with `node.
 RAISE: Final = 3
 """Raise each register of a HyperLogLog to at least its byte in `value`. The outcome is 1 if any rose, else 0."""
 CLEAR: Final = 4
-"""Remove the key's whole value, of any type. The name is ignored. The outcome is 1 if the key existed."""
+"""Remove the key's whole value, of any type. `Change.name` is ignored. The outcome is 1 if the key existed."""
 EXCHANGE: Final = 5
-"""Replace the key's whole value with the string `value`, or delete it if that is None. The name is empty, except in
-`string_with_type`. The outcome is the previous string, or None."""
+"""Replace the key's whole value with the string `value`, or delete the key if `value` is None. `Change.name` is empty,
+unless it carries a content type (`string_with_type`). The outcome is the previous string, or None."""
 WITHDRAW: Final = 6
-"""Remove `value`, which a move has copied from the element, or from the string if the name is `COUNTER`. Later
-increments stay, and so does a different value. The outcome is 1 if anything was removed, else 0. An equal value that
-was written later is removed too, so callers prefer `REMOVE_SEEN`."""
+"""Remove `value` from the source of a move, after the move has copied it. `Change.name` is the element, or `COUNTER`
+for a string. The outcome is 1 if anything was removed, else 0.
+
+Later increments stay, and so does a different value. But an equal value that was written later is removed too, so
+callers prefer `REMOVE_SEEN`.
+"""
 REMOVE_SEEN: Final = 7
-"""Remove exactly the versions in `value` (`node.crdt.seen`). The outcome is 1 if any was removed, else 0."""
+"""Remove only the versions that a client has read. `value` lists them (`node.crdt.seen`). The outcome is 1 if any was
+removed, else 0."""
 LOCK_SOURCE: Final = 8
 """Lock the key in order to move a value out of it (`node.leases.move_locks`). `value` is the move's token."""
 LOCK_TARGET: Final = 9
@@ -54,8 +58,8 @@ LOCK_TARGET: Final = 9
 RELEASE: Final = 10
 """Release the move lock whose token is `value`. The outcome is 1 if the lock was still held, else 0."""
 ADOPT: Final = 11
-"""Give the key a tree of pages that was built beforehand (`node.pages.adoption`). The name is the tree's type, or empty
-for an empty collection. This change follows a `CLEAR`, and only a TTL may follow it."""
+"""Give the key a large collection that was already stored as a tree of pages (`node.pages.adoption`). `Change.name` is
+the collection's type, or empty if it has no members. This change follows a `CLEAR`, and only a TTL may follow it."""
 PATCH: Final = 12
 """Overwrite a part of the string with `value`, or append it (see `patch`). The outcome is the new length."""
 KEEP_EXPIRY: Final = 13
@@ -86,8 +90,8 @@ IF_SCORE_WITHIN: Final = 64
 
 
 class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One operation on one element. Its outcome is None if the coordinator finds that the conditions are not met. Two
-    concurrent coordinators may both find that they are."""
+    """One operation on one element. Its outcome is None if its `conditions` are not met. Each coordinator checks them
+    against its own record, so two concurrent changes may both pass."""
 
     action: Annotated[int, Meta(ge=ASSIGN, le=RESCORE)]
     name: ElementName
@@ -107,24 +111,27 @@ class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     name: ElementName
     source: Hash
-    """The actor that wrote the version. For a string that was put, its `name_of_put`."""
+    """The actor that wrote the version. For a string from a put, the put's id (`node.retries.attempts.name_of_put`)."""
     begin: Count
     end: Count
-    """The range covers the counters of `source` after `begin`, up to and including `end`."""
+    """The range covers the dots of `source` whose counters are above `begin`, up to and including `end`."""
     before: Amount = 0
     after: Amount = 0
-    """The shard's totals at `begin` and at `end`. A numeric string goes from 0 to its number."""
+    """`before` and `after` are the shard's totals at `begin` and `end`. For a numeric string, they are 0 and its
+    number."""
     shard: tuple[Count, Count] | None = None
     """For increments: the actor's counter when the shard began, and the HLC time of the last increment."""
     is_handed_out: bool = True
-    """False if the version is removed without being returned: it was hidden, or an earlier request got it."""
+    """False if the version is removed but not returned to the client, because readers could not see it, or an earlier
+    request has returned it."""
 
 
 DELETE: Final = (Change(CLEAR, b""),)
 """The changes that delete a key."""
 ONLY_IF_ABSENT: Final = Change(REMOVE, LIST, None, IF_ABSENT)
-"""A guard that begins a request in an always-writable bucket. The coordinator acquires the key's lease, and refuses the
-request with `WrongType` if the key exists. The guard itself changes nothing, because such buckets have no lists."""
+"""A first change that makes its request fail with `WrongType` if the key exists. The coordinator checks that under the
+key's lease. It is encoded as a removal from a list, which changes nothing, because always-writable buckets have no
+lists."""
 CONTINUED: Final = b""
 """The outcome of `only_if_continued` if the coordinator has checked it. It is falsy, because nothing is removed."""
 NOT_CONTINUED: Final = (
@@ -132,7 +139,7 @@ NOT_CONTINUED: Final = (
     "may hold only some of its members; import the whole collection again to replace it"
 )
 NO_RESETS: Final = Code.NO_OBSERVED_RESETS.value
-"""The error of a `REMOVE_SEEN` in a `conflicts=none` bucket, which cannot reset part of a counter."""
+"""The error for a `REMOVE_SEEN` of increments in a `conflicts=none` bucket, which cannot reset part of a counter."""
 KEEP: Final = Change(KEEP_EXPIRY, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 
@@ -159,7 +166,8 @@ def place_in(change: Change) -> tuple[int, int]:
 
 
 def new_string(value: bytes, content_type: str) -> tuple[Change, ...]:
-    """The changes that create a string unless the key exists. Its TTL does not apply to concurrent strings."""
+    """The changes that create a string unless the key exists. The new string's TTL does not apply to concurrent
+    ones."""
     return ONLY_IF_ABSENT, string_with_type(value, content_type)
 
 
@@ -168,14 +176,14 @@ def string_with_type(value: bytes, content_type: str) -> Change:
 
 
 def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
-    """A guard like `ONLY_IF_ABSENT`. It refuses the request if the string or member is gone, or has versions that the
-    clock `read` does not cover."""
+    """A first change that makes its request fail if the string or member `name` has changed or gone since a read.
+    `read` is the clock that the read returned."""
     return Change(REMOVE, name, msgspec.msgpack.encode(Context(read)), IF_UNCHANGED)
 
 
 def only_if_continued(kind: bytes, time: int) -> Change:
-    """A guard for a multi-part import: refuse the request unless the collection from the HLC `time` still exists. It
-    changes nothing, but acquires the key's lease and waits for a move."""
+    """A change that makes one part of a multi-part import fail, unless the collection that began at the HLC `time`
+    still exists. It writes nothing, but makes the request acquire the key's lease, and so wait for any running move."""
     return Change(REMOVE, kind, time.to_bytes(8, "big"), IF_ABSENT)
 
 

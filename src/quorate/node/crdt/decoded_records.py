@@ -17,7 +17,8 @@ from quorate.node.pages.layout import is_paged
 LARGE_BYTES: Final = 256
 """The encoded size from which a record is cached."""
 KEPT_BYTES_MAX: Final = 4 * MIB
-"""The most encoded bytes in the cache, unless one record is larger. Decoded, they take about 7 times as much."""
+"""The limit on the encoded size of all cached records. A single record may exceed it. Decoded records take about 7
+times as much memory."""
 
 Version = tuple[bytes, Record]
 """A record, encoded and decoded."""

@@ -18,13 +18,15 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 _PROBE_BYTES: Final = 48
-"""The length of a *probe*: old bytes that are searched for in the new record. Different elements share fewer."""
+"""The length of a *probe*: a slice of the old record that is searched for in the new one. It is long enough not to
+match a different element."""
 _BLOCK_BYTES: Final = 32
 """Shorter ranges are compared byte by byte, which is cheaper than slicing them."""
 _FORWARDS: Final = 1
 _BACKWARDS: Final = -1
 _SKIPS: Final = (0, 16, 64, 256, 1_024)
-"""The distances after a difference at which to take a probe, in search of the point where both records agree again."""
+"""How many bytes after a difference to cut each probe from the old record. A probe that also occurs in the new record
+shows where both agree again."""
 _WINDOW_BYTES: Final = 16 * 1_024
 """How far ahead in the new record to search for a probe."""
 
@@ -33,7 +35,8 @@ def edits_between(before: bytes, after: bytes) -> tuple[Edit, ...]:
     """The edits that turn `before` into `after`; empty if they would take more than half the size of `after`."""
     whole_bytes = len(after)
     tail = _equal_bytes(before, after, len(before), len(after), _BACKWARDS)
-    before, after = before[: len(before) - tail], after[: len(after) - tail]  # Searches need not cover the equal end.
+    # Cut off the common suffix, so that the searches below skip it.
+    before, after = before[: len(before) - tail], after[: len(after) - tail]
     edits: list[Edit] = []
     at = at_after = inserted_bytes = 0
     while True:

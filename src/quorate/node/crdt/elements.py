@@ -29,12 +29,13 @@ from quorate.dynamo.versions.record_types import Sibling
 from quorate.storage.element_types import Element, Elements, ElementValue, StoredValue, Sum, SumWithReset
 
 LATEST: Final = b""
-"""The name of the element that every write assigns, which sorts first. It records the time of the write, even of a
-removal, and the TTL that the write saw (`node.expiry.key_epochs`)."""
+"""The name of a bookkeeping element that every write assigns, even a removal. It records the time of the write, and the
+key's TTL at that time (`node.expiry.key_epochs`). The empty name sorts first."""
 OBSERVED_RESET: Final = b" "
-"""The name prefix of elements that record how much of a counter was reset (`node.crdt.sums`). They follow `LATEST`."""
+"""The name prefix of elements that record how much of a counter was reset (`node.crdt.sums`). They sort directly after
+`LATEST`."""
 EXPIRY: Final = b"!"
-"""The name of the element that holds a TTL set by a command. All values sort after it."""
+"""The name of the element that holds a TTL set by a command. All elements with users' data sort after it."""
 COUNTER: Final = b"c"
 """The name of the element that holds the increments of a string."""
 HASH: Final = b"h"
@@ -99,10 +100,10 @@ def lone_scores(elements: Elements) -> list[float]:
 
 
 def amount_in(value: StoredValue) -> int | float | None:
-    """The amount in a counter shard, or None if `value` was assigned."""
+    """The amount in a counter shard, or None if `value` is an assigned value rather than a shard."""
     if isinstance(value, bytes):
         return None
-    if type(value) is Sum:  # `isinstance` is slow when the answer is no.
+    if type(value) is Sum:  # `type` is faster than an `isinstance` check that fails.
         return value.amount
     if type(value) is SumWithReset:
         return value.amount
@@ -115,7 +116,8 @@ def amounts_in(elements: Sequence[Element]) -> list[int | float]:
 
 
 def index_of_name(elements: Elements, name: bytes) -> int:
-    """The index at which the first element `name` is, or would be. Compiled, this is faster than `bisect`."""
+    """The index of the first element called `name`, or where it would be inserted. Compiled, this is faster than
+    `bisect`."""
     low, high = 0, len(elements)
     while low < high:
         middle = (low + high) >> 1
@@ -262,7 +264,8 @@ def wrong_type(held: bytes, wanted: bytes) -> str:
 def with_counter(siblings: list[Sibling], elements: Elements) -> list[Sibling]:
     """The live siblings of a string, with its increments added to the latest sibling if that is a number.
 
-    Other siblings with the same value are left out, because two resets to 0 are not a conflict.
+    Older siblings with the same value as the latest are left out: two clients that both reset a counter to 0 do not
+    conflict.
     """
     sums = elements_of(elements, COUNTER)
     if not sums:
@@ -297,7 +300,7 @@ def values(elements: Elements) -> list[tuple[bytes, ElementValue]]:
 
 
 def assigned_again(elements: Elements) -> Iterator[tuple[bytes, ElementValue]]:
-    """The name and value, including increments, to assign for each element when it is copied to another key."""
+    """Yield the name and value to assign for each element, to copy it to another key. Values include increments."""
     for name, group in groupby(elements, _name):
         value = value_of(list(group))
         yield name, score_of(value) if isinstance(value, float) else value

@@ -1,8 +1,12 @@
 """Builds the record after an *event*: one write of a counter or collection, whose commands `node.crdt.writes` applies.
 
-An *epoch* is one life of the key, from creation to expiry. Expired epochs may stay, separated by *boundaries*, because
-another node may have extended their TTL (`node.expiry.key_epochs`). A *shard* is one actor's part of a counter, and an
-*observed reset* records how much of it was removed (`node.crdt.sums`). A *read-and-reset* is a GETSET of a counter.
+An *epoch* is one life of the key, from creation to expiry. The values of expired epochs may stay in the record, because
+another node may have extended their TTL. A *boundary* is an element that separates two epochs
+(`node.expiry.key_epochs`).
+
+A *shard* is one actor's part of a counter, and an *observed reset* records how much of it was removed
+(`node.crdt.sums`). A *read-and-reset* is a GETSET of a counter. A *patch* is an APPEND or SETRANGE. A sibling's `ended`
+list holds the ids of replaced puts, so that readers ignore late retries of them (`node.retries.attempts`).
 """
 
 from __future__ import annotations
@@ -54,7 +58,8 @@ from quorate.storage.element_types import Element, Elements, Expiry, ObservedRes
 
 NOTHING_KEPT: Final = KeptExpiry()
 PILED_UP_MAX: Final = 128
-"""With more elements than this in older epochs, an epoch that began during a partition is kept only briefly."""
+"""Limits the growth of a record during a partition. Once older epochs hold more elements than this, epochs that began
+during the partition are dropped soon after they expire."""
 
 _time: Final = attrgetter("time")
 
@@ -70,23 +75,25 @@ class ElementEvent:
         self.time = time
         self.now_ms = now_ms
         self.merges = not rules.linear
-        """True unless the bucket has `conflicts=none`. Merges need shards, observed resets and expired epochs."""
+        """True if concurrent writes can occur and must merge, that is, unless the bucket has `conflicts=none`."""
         self.found = found = self._current_epoch()
         self.resets: dict[Shard, ObservedReset] = (
             effective_resets(record.elements, found.since) if found.elements else {}
         )
-        if rules.linear and self.resets:  # These resets are from before the bucket had `conflicts=none`.
+        # A `conflicts=none` bucket stores no resets, so apply those left from the bucket's earlier mode.
+        if rules.linear and self.resets:
             found.elements, self.resets = for_register(found.elements, self.resets), {}
         self.since = found.since
         self.expiry_ms = found.expiry_ms
         self.own = found.own
         self.sets_expiry = False
         self.drops_expiry = False
-        """True if the key returns to the bucket's `ttl`."""
+        """True if the event removes the key's own TTL, so that the bucket's `ttl` applies again."""
         self.kept: KeptExpiry = NOTHING_KEPT
         """The TTL that the new string inherits from the value that it replaces."""
         self.restarts_ttl = True
-        """False if the event only undoes a write that should have been refused. The bucket's `ttl` then runs on."""
+        """True if the event restarts the bucket's `ttl` for this key. False if it only undoes a write that should have
+        been refused."""
         self.reset_names: set[bytes] = set()
         """The names of the elements that the event has assigned or removed."""
         self.new_resets: list[ObservedReset] = []
@@ -94,15 +101,17 @@ class ElementEvent:
         self.removed_strings: set[Dot] = set()
         self._removed_copies: set[tuple[bytes, Actor, int]] = set()
         self.taken: list[int] = []
-        """The ids of the puts whose values the event returns or edits. Listing them hides their retries."""
+        """The ids of the puts whose values the event returns or edits. They go into `ended`, so that a late retry of
+        such a put stays hidden."""
         self.cleared = False
         """True if the event has removed the key's whole value."""
         self.may_spare = self.merges
-        """True if expired strings may stay. False after a delete or replacement, which a patch must not undo."""
+        """True if expired strings may stay in the record. A delete or replacement clears it, so that a later patch in
+        the same event does not keep them."""
         self.spared: list[Sibling] = []
         """The expired strings that stay beside a patched or copied string."""
         self.keeps_from = 0
-        """Set by `result`: expired values written at or after this HLC time have stayed."""
+        """Set by `result`: expired values stay in the record if they were written at or after this HLC time."""
         self.gap = (0, 0)
         """Set by `result`: the range of HLC times whose expired values were dropped despite `keeps_from`."""
         if not found.lives:
@@ -113,7 +122,8 @@ class ElementEvent:
         found = key_epoch_of(record, self.now_ms)
         if found.since or not found.lives:
             return found
-        # The key has plain strings, or old-format elements (`compat.elements`). The live ones get one common TTL.
+        # The record shows no epoch, because it has only strings, or elements in the old format (`compat.elements`).
+        # Make its live values one epoch, with one TTL.
         if found.elements and has_key_epochs(record.elements):
             return found
         heads = expiry_elements(record.elements) if found.elements else ()
@@ -132,7 +142,7 @@ class ElementEvent:
         self.kept = NOTHING_KEPT
 
     def since_after_read_and_reset(self) -> int:
-        """The start of the epoch for a number that replaces the one that this event has read."""
+        """The HLC time at which the key's epoch starts, if this event reads a counter and replaces it with a number."""
         if not self.merges:
             return self.time
         if self.cleared or self.sets_expiry or self.since != self.found.since:
@@ -144,20 +154,22 @@ class ElementEvent:
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
     def remove_copies(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
-        """Remove the copies of `elements` that `_copies_for_replaced` made, and return their sort keys."""
+        """Also remove any copies of `elements` in an expired epoch (`_copies_for_replaced`). Returns their sort
+        keys."""
         places = [(element.name, element.actor, element.counter + 2) for element in elements]
         if self.found.expired:
             self._removed_copies.update(places)
         return places
 
     def note_edit_of(self, strings: list[Sibling]) -> None:
-        """Record that the event edits `strings`, so that a late retry of an earlier put or delete cannot undo it."""
+        """Record that the event edits `strings`, so that a late retry of an earlier put or delete cannot undo the
+        edit."""
         read = strings + [one for one in self._record.siblings if one.kind == TOMBSTONE]
         self.taken += unfinished_puts(read, self.now_ms, self._rules.last_write_wins)
 
     def spare_strings(self, new_bytes: int) -> None:
-        """Choose the expired strings that stay beside a string of `new_bytes`. Raises `CallerError` if too many
-        must."""
+        """Set `spared` to the expired strings that stay beside a new string of `new_bytes`. Raises `CallerError` if
+        those that must stay do not fit."""
         record, now_ms, rules = self._record, self.now_ms, self._rules
         expired = spared_strings(record, now_ms, rules) if self.may_spare else []
         self.spared = [one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor]
@@ -171,18 +183,20 @@ class ElementEvent:
         return Element(name, self.actor, self.counter, self.time, value)
 
     def horizon(self) -> tuple[int, int]:
-        """How late a concurrent reset can arrive: the `kept_ms` and `lost_ms` of `node.crdt.sketches.Writer`."""
+        """Two limits on how late a concurrent reset can arrive: how long it can be in flight, and the Unix time at
+        which a replica became unreachable, or 0. `node.crdt.sketches.Writer` takes both."""
         return self._rules.under_way_ms, self._rules.known_until_ms
 
     def expiry_after_write(self) -> int:
-        """The key's own expiry, or else the bucket's `ttl` counted from now."""
+        """The key's expiry after this event: the one that a command has set, or else the bucket's `ttl` counted from
+        now."""
         if self.own or not self.restarts_ttl:
             return self.expiry_ms
         return self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
 
     def result(self, string: Sibling | None, elements: Elements, counter: int) -> Record:
         """Build the new record from the live `elements` and the `string` that the event wrote, if any. `counter` is the
-        last counter that the event has used."""
+        highest counter among the event's dots."""
         record, found = self._record, self.found
         lives = string is not None or bool(elements) or (bool(found.siblings) and not self.cleared)
         self.expiry_ms = self.expiry_after_write()
@@ -224,14 +238,19 @@ class ElementEvent:
         return Record(clock, siblings, (*latest, *resets, *own_expiry) + values)  # noqa: RUF005
 
     def _continued_epoch(self, string: Sibling | None) -> Elements:
-        """The element that continues a counter's epoch after a read-and-reset. It expires with this event, because
-        under last-write-wins the string can lose, and its TTL must not outlive it."""
+        """After a read-and-reset has written `string`: an element that records when the counter's epoch began.
+        Otherwise empty.
+
+        The element expires immediately instead of carrying the string's TTL. Under last-write-wins the string can lose,
+        and its TTL must then stop applying.
+        """
         if string is None or not self.merges or self.since >= self.time:
             return ()
         return (self.element(LATEST, Expiry(self.since, self.time >> LOGICAL_BITS)),)
 
     def expired_strings(self) -> list[Sibling]:
-        """The expired strings that stay even if no live value does, because another node may have extended them."""
+        """The expired strings to keep even if the key has no live value, since another node may have extended their
+        TTL."""
         if self.cleared or not self.merges:
             return []
         after_ms = 0 if self._rules.apart_since_ms else max(0, self.now_ms - EXPIRED_KEPT_MS)
@@ -261,8 +280,8 @@ class ElementEvent:
         return with_needed_retries(new, self.now_ms, self._rules)
 
     def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
-        """List the ids in `taken` in a sibling, since elements cannot hold them. Prefer a live value, because a new
-        tombstone could win over it."""
+        """`siblings`, with the put ids in `taken` added to their `ended` lists. A new tombstone carries the ids only if
+        no sibling holds a value, because the tombstone could win over that value."""
         shown = without_losers(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
@@ -273,7 +292,8 @@ class ElementEvent:
         return bool(self.taken) and self.merges
 
     def _clears_names(self) -> bool:
-        """True if the event removes siblings that list replaced puts in `ended`. A new sibling must inherit that."""
+        """True if the event removes siblings whose `ended` lists are not empty. A new sibling must inherit those
+        lists."""
         return self.cleared and self.merges and any(one.ended for one in self._record.siblings)
 
     def _keeps_from(self) -> int:
@@ -319,14 +339,16 @@ class ElementEvent:
         return len([element for element in found.expired if element.time < found.previous]) > PILED_UP_MAX
 
     def _gap(self) -> tuple[int, int]:
-        """The HLC range of the epochs to drop. Cut-off replicas may extend earlier ones, and the others later ones."""
+        """The range of HLC times whose expired epochs are dropped to save room, or (0, 0). Earlier epochs stay, because
+        an unreachable replica may extend their TTL. Later ones stay, because a reachable replica may."""
         if not self._has_piled_up():
             return 0, 0
         end = self._last_old_boundary()
         return first_gap([*[element.time for element in self._boundaries(end)], end], self._rules)
 
     def _boundaries_after(self, keeps_from: int) -> list[Element]:
-        """The epoch boundaries that stay, and a new one if the epoch that has just ended stays beside older ones."""
+        """The epoch boundaries for the new record. One may be added to separate the epoch that has just expired from
+        older ones."""
         if self.cleared or not self.merges:
             return []
         found, previous, (begin, end) = self.found, self.found.previous, self.gap
@@ -336,7 +358,7 @@ class ElementEvent:
             return kept
         is_due = not kept or self._interval_of(kept[-1].time) < self._interval_of(previous)
         if is_due and any(element.time < previous for element in found.expired):
-            # The event's first counter is taken by its own `LATEST` element.
+            # Use the event's second counter, because its own `LATEST` element has the first.
             kept.append(Element(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
         return thinned(kept)
 
@@ -354,8 +376,12 @@ class ElementEvent:
         return tuple([element for element in kept if not begin <= element.time < end] if end else kept)
 
     def _copies_for_replaced(self, elements: Elements, keeps_from: int) -> Elements:
-        """Copy newly assigned values into the expired epoch whose elements they replace, with those elements' times.
-        That epoch may outlast the current one (`_gap`), and must not lack these members then."""
+        """Copies of the values that the event has assigned, backdated into the expired epoch whose elements they
+        replace.
+
+        The current epoch may be dropped (`_gap`) while another node extends the expired one. Without the copies, those
+        members would then be missing.
+        """
         copies = []
         for name in sorted(self.reset_names):
             times = [element.time for element in elements_of(self.found.expired, name) if element.time >= keeps_from]
@@ -370,9 +396,11 @@ class ElementEvent:
         if not record.siblings:
             return []
         live = [one.dot for one in found.siblings]
-        # Other attempts of the same put stay too, because the second round of one may replace the visible one.
+        # Also keep the other attempts at a live put, because a second round of one of them (`node.plain.second_round`)
+        # may replace the visible attempt.
         operations = [one.operation for one in found.siblings if one.operation]
-        # An expired string beside a live one would share its TTL, and reappear.
+        # Keep expired strings only if epochs separate them from the live values. Otherwise they would share the live
+        # TTL, and reappear.
         in_epochs = not found.lives or has_names(record.elements) and has_key_epochs(record.elements)  # noqa: RUF021
         siblings = []
         standing = without_losers(record.siblings)
@@ -398,7 +426,8 @@ class ElementEvent:
         return string
 
     def _own_expiry(self, lives: bool, keeps_from: int) -> list[Element]:
-        """The new record's `EXPIRY` elements. The last expired epoch's stays, for writers that have not seen it."""
+        """The `EXPIRY` elements of the new record. That of the last expired epoch stays, so that it also applies to
+        concurrent writes that have not seen it."""
         kept: list[Element] = []
         ended: Element | None = None
         if not self.cleared and has_names(self._record.elements):
@@ -447,20 +476,20 @@ def _since_of_strings(record: Record, found: KeyEpoch) -> int:
     """The HLC time at which the epoch of the plain strings in `found` began."""
     since = found.since
     for element in elements_of(record.elements, LATEST) if found.siblings else ():
-        # The read-and-reset or a later change of the TTL wrote this element. Earlier ones belong to another value.
+        # Only elements written with or after the string can move the start back. Older ones belong to a replaced value.
         if isinstance(element.value, Expiry) and element.time >= found.since and not is_boundary(element):
             since = min(since, element.value.since)
     return since
 
 
 def since_after_read_and_reset(record: Record, found: KeyEpoch, time: int) -> int:
-    """The start of the epoch of a number that replaces `found` at the HLC `time`. For a new epoch, that is `time`.
+    """The HLC time at which the key's epoch starts, after a read-and-reset replaces `found` at the HLC `time`.
 
-    A read-and-reset such as GETSET continues the counter's epoch. A replica that has not received it keeps counting
-    under the old TTL, and may see that expire. With a new epoch, the merge would hide those increments, although no
-    client has read them.
+    If the counter has or had a TTL, its epoch continues. Otherwise a new one starts at `time`. A replica that has not
+    received the reset keeps counting under the old TTL, and may see that TTL expire. With a new epoch, the merge would
+    hide those increments, although no client has read them.
 
-    The new value must record the original start, because a replica that saw the old TTL expire drops its record of it.
+    The new value must record the original start, because that replica forgets it when the old TTL expires.
     """
     strings = found.siblings
     is_continued = bool(strings) and found.since < strings[0].time
@@ -471,4 +500,5 @@ def _has_changed_expiry(record: Record, found: KeyEpoch) -> bool:
     """True if a command has changed the TTL in this epoch."""
     if any(element.time >= found.since for element in elements_of(record.elements, EXPIRY)):
         return True
-    return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)  # Some puts begin with a count of 1.
+    # `kind` counts the changes of the TTL. Some new values start at 1, so only a higher count proves a change.
+    return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)

@@ -149,7 +149,7 @@ class KeyQueues:
         self._begin(key, waiting, self._next)
 
     def _end_overdue(self, waiting: list[WaitingRequest]) -> None:
-        """Fail the requests whose deadlines have passed. After a process pause, their timers may be late."""
+        """Fail the requests whose deadlines have passed. After a process pause, their timers may not have fired yet."""
         if waiting:
             now_ms = self._parts.ports.clock.monotonic_ms()
             for one in [one for one in waiting if one.ends_ms < now_ms and not one.answered]:
@@ -157,12 +157,13 @@ class KeyQueues:
 
 
 def _together(waiting: list[WaitingRequest]) -> int:
-    """How many requests from the front of the queue one operation can serve. A very large write runs alone.
+    """How many requests from the front of the queue one operation can serve.
 
-    A GETDEL must report versions that are already stored (`node.leases.takes`), so it does not follow other writes in
-    its operation. For the same reason, requests that resolve a failed pop run alone.
-
-    A put of a whole collection comes last, so that the write's time identifies that collection (`only_if_continued`).
+    - A very large write runs alone.
+    - A GETDEL must return a value that is already stored (`node.leases.takes`), so no ordinary write may precede it in
+      its operation. For the same reason, a request that finds out whether a failed pop took effect runs alone.
+    - A write that replaces a whole collection comes last, so that the operation's time identifies that collection
+      (`only_if_continued`).
     """
     patches = count = 0
     has_others = False

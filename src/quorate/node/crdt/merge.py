@@ -41,7 +41,8 @@ def sync_elements(left: Record, right: Record) -> Elements:
         if twin is not None:
             both = joined_twins(element, twin) or _rewritten_expiry(element, twin)
             if both is None:
-                # Only a store restored from an old copy reuses a dot. Both replicas must pick the same version.
+                # Two values share a dot, which happens only after a restore from an old copy. Choose by content, so
+                # that all replicas agree.
                 both = twin if repr(twin.value) > repr(element.value) else element
             if both != element:
                 lost.append(element)
@@ -56,8 +57,8 @@ def sync_elements(left: Record, right: Record) -> Elements:
 
 
 def _rewritten_expiry(element: Element, twin: Element) -> Element | None:
-    """Choose between two forms of one TTL element, or return None for other elements. The form written during a change
-    of `conflicts` wins (`node.buckets.conversion_rules`)."""
+    """Choose between two copies of a TTL element that have the same dot. Returns None for other elements. Changing the
+    bucket's `conflicts` can rewrite such an element, and the rewritten copy wins (`node.buckets.conversion_rules`)."""
     one, other = element.value, twin.value
     if not isinstance(one, Expiry) or not isinstance(other, Expiry):
         return None
@@ -115,7 +116,8 @@ def place_of(element: Element) -> tuple[bytes, Actor, int]:
 
 
 def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
-    """The elements that the clock `seen` does not cover, except counter resets. Its writer leaves them."""
+    """The elements that a put with the context clock `seen` leaves in place: those that the clock does not cover.
+    Records of counter resets (`node.crdt.sums`) are omitted."""
     if not elements:
         return elements
     return tuple(

@@ -49,7 +49,7 @@ class PartialWrite(PeerRequest, frozen=True, tag=53):
 
 
 class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
-    """A full `Read` that waits for the puts of `key` that the receiver is coordinating."""
+    """Reads a whole record, once the receiver has finished the puts of `key` that it is coordinating."""
 
     key: StorageKey
 
@@ -58,7 +58,8 @@ class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
 
 
 class EarlyResult(PeerMessage, frozen=True, tag=74):
-    """The result of a forwarded write, valid once the receiver stores the record that follows (`node.crdt.put`)."""
+    """The result of a forwarded write, sent to the forwarding node ahead of the record. That node may pass it to its
+    client once it has stored the record (`node.crdt.put`)."""
 
     id: Count
     write_id: Count

@@ -1,27 +1,26 @@
 """Writes a counter or collection without reading first, and corrects the write if its coordinator had missed another.
 
-Increments, assignments and DEL have the same effect whatever the key holds, so they are sent immediately. A replica
-that knew more returns its previous record. The original write, or *first event*, stays. The coordinator computes the
-replies again, and writes a second event that replaces the missed values and corrects the TTL. That event skips members
-that another write has replaced or removed since.
+Increments, assignments and DEL have the same effect whatever the key holds, so they are sent immediately. This write is
+the *first event*. A replica that holds a write that the coordinator has missed returns its previous record. The
+coordinator then computes the replies again, and writes a *second event* that replaces the missed values and corrects
+the TTL. The second event skips members that another write has replaced or removed since.
 
-The reply to an assignment or DEL reveals whether it came first, and clocks cannot tell a missed write from a concurrent
-one. So only the key's first replica skips the read for these commands, and counts the other write as earlier. Other
-coordinators read first, and keep their replies.
+The reply to an assignment or DEL depends on which write came first, and clocks cannot tell a missed write from a
+concurrent one. So only the key's first replica skips the read for these commands, and counts the other write as
+earlier. Other coordinators read first, and keep their replies.
 
-Another write may replace the first event, and overtake it on the way to a replica. The event then precedes that write,
-and keeps its first reply. If the replica also knew further writes, they may have come earlier, so the outcome is
-unknown. A put's second round is such a write, so the coordinator waits for missed puts to end (`node.crdt.open_puts`).
-
-A put may also miss an event that followed a read. That event comes after the put, and is corrected in the same way.
-
-A request that should have been refused, such as an increment of text, is already stored, and a read may have seen it.
-So its outcome is unknown, and it loses to the write that it missed. This is rare, because a coordinator reads first
-after any sign of a failure. If a put with a context only hides the request's type, the request stands, and its reply
-comes from the hidden elements.
-
-The outcome is also unknown if the first event expires before the second, by a TTL that a missed write had removed.
-Applying the requests again could count them twice.
+Special cases:
+- Another write may replace the first event, and reach a replica before it. The first event then counts as earlier, and
+  keeps its reply. If that replica also held further writes, their order is unclear, so the outcome is unknown. A put's
+  second round can be such a write, so the coordinator waits for missed puts to end (`node.crdt.open_puts`).
+- A write that has read first can still race with a put. It then counts as later, and is corrected in the same way.
+- A request that should have been refused, such as an increment of text, is already stored, and a read may have seen it.
+  So its outcome is unknown, and it loses to the write that it missed. This is rare, because a coordinator reads first
+  after any sign of a failure.
+- A missed put with a context may hide the collection behind a string without removing it. The request then stands, and
+  its reply comes from the hidden elements.
+- The first event may expire before the second, by a TTL that a missed write had removed. The outcome is then unknown,
+  because applying the requests again could count them twice.
 """
 
 from __future__ import annotations
@@ -58,11 +57,12 @@ _NEED_NO_READ: Final = (ADD, ASSIGN, RAISE)
 
 
 def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool) -> bool:
-    """True if `FirstEvent.complete` can correct these requests later. All must have one action, so they commute."""
+    """True if these requests can skip the read, because `FirstEvent.complete` can correct them later. All must have the
+    same action, so that their order does not matter."""
     action = requests[0][0].action
     if action != ADD and not at_first_replica:
         return False
-    if is_long(requests[0]):  # `complete` cannot run in steps.
+    if is_long(requests[0]):  # A very large write is computed in steps, and its correction cannot be.
         return False
     if action not in _NEED_NO_READ:
         return all(changes == DELETE for changes in requests)
@@ -88,8 +88,8 @@ def last_writer(record: Record | None, since: int) -> int:
 def put_writers(record: Record, known: VersionVector) -> list[int]:
     """The members that may have coordinated a put that `record` covers and the clock `known` does not.
 
-    A put that has lost under last-write-wins shows only in the clock. So every new event counts, unless it changed
-    elements.
+    A put that has lost under last-write-wins leaves only an entry in the clock. So every actor whose counter has
+    advanced counts, unless it has written elements.
     """
     actors = [one.actor for one in record.siblings if not covers(known, one.actor, one.counter)]
     of_elements = [element.actor for element in expiry_elements(record.elements)]
@@ -111,10 +111,11 @@ def replies_of(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> l
 
 
 def _reveal(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
-    """Let both writes change elements of the type `kind` if a missed put with a context hides them. That put may have
-    removed some of them, which changes the replies.
+    """Let `informed` and `second` change a collection of the type `kind`, although a missed put with a context hides
+    it. That put may have removed some members, so the replies must be computed again.
 
-    A put without a context leaves only elements that it raced with. Their writes precede it, and keep their replies.
+    A put without a context needs no such step. It leaves only elements that raced with it, and their writes count as
+    earlier and keep their replies.
     """
     has_context = not any(one.kind & BLIND for one in informed.event.found.siblings[-1:])
     if has_context and informed.reveal(kind):
@@ -134,15 +135,16 @@ class FirstEvent:
         self.has_read = False
         """True if the coordinator read first, so that any write it missed is concurrent."""
         self.rivals: Collection[int] = ()
-        """The members of other regions, whose writes may also skip the read and need not have arrived here."""
+        """The members in other regions. Their writes may also skip the read, and may not have arrived here yet."""
 
     def complete(
         self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: Rules
     ) -> list[Reply]:
-        """Apply the correction to `second`, a write on everything known by now, and return the final replies.
+        """Apply the correction to `second`, and return the final replies.
 
-        `held` are the records that other nodes had when the first event reached them. A DEL that missed nothing leaves
-        `second` unchanged, because a second event would remove only later writes.
+        `second` is a new write on the merge of all records received so far. `held` are the records that other nodes had
+        when the first event reached them. A DEL that missed nothing leaves `second` unchanged, because deleting again
+        would remove only later writes.
         """
         before = self.built_on
         for record in held:
@@ -163,7 +165,7 @@ class FirstEvent:
                 replies[place] = None if has_missed_more and not self.has_read else first
             elif isinstance(reply, tuple):
                 replies[place] = self._in_order(changes, first, reply, held, before)
-                # A DEL also removes what has arrived since its first event.
+                # Repeat the changes to replace the missed values. A repeated DEL replies 1 if it removes anything.
                 again = tuple([one for one in changes if one.name not in overtaken])
                 if replaces and again and replies_of(second, [again]) == [(1,)] and changes == DELETE:
                     replies[place] = (1,)
@@ -171,7 +173,8 @@ class FirstEvent:
                 replies[place] = first
             else:
                 replies[place] = None
-                if isinstance(reply, WrongType):  # Its elements would hide the acknowledged value.
+                # Undo the request, or its elements would hide the acknowledged value of the other type.
+                if isinstance(reply, WrongType):
                     withdrawn += 1
                     for change in changes:
                         second.take_back(change.name, self.dot)
@@ -179,7 +182,8 @@ class FirstEvent:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
             self._correct_sketch(second, requests, informed.event.found.elements)
-            # Items that raised no register in the first event are not in its sketch, and the key may have lost them.
+            # Add again the items that changed no HyperLogLog register in the first event, but do after the missed
+            # writes. The first event did not store them.
             replies_of(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
@@ -199,7 +203,8 @@ class FirstEvent:
         return any(element.dot == self.dot for element in elements_of(record.elements, name))
 
     def _overtaken(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
-        """The assigned names that a later write has replaced or removed. They must not be assigned again."""
+        """The names of the elements that the first event assigned, and a later write has replaced or removed. The
+        second event must not assign them again."""
         found, names = second.event.found, {one.name for changes in requests for one in changes if one.action == ASSIGN}
         standing = [
             element
@@ -219,8 +224,9 @@ class FirstEvent:
         return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != key_epoch_of(self.sent, self.now_ms).expiry_ms
 
     def _correct_sketch(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], before: Elements) -> None:
-        """If a missed write had reset the HyperLogLog that the event added to, keep only the new items. One with a log
-        needs no correction, because readers apply the reset themselves (`node.crdt.sketches`)."""
+        """If a missed write had reset the HyperLogLog, reduce what the first event wrote to the items that it added. A
+        HyperLogLog with a log of its additions is left alone, because readers apply the reset to it
+        (`node.crdt.sketches`)."""
         name = requests[0][0].name
         if any(element.time == self.time and has_log(element) for element in elements_of(self.sent.elements, name)):
             return
@@ -233,11 +239,13 @@ class FirstEvent:
             second.correct(name, self.dot, greatest_bytes(added))
 
     def _without_event(self, record: Record) -> Record:
-        """`record` as if the first event had not already reached it by another route. The result is never stored."""
+        """`record` with the first event undone, in case the event had reached it by another route. The result is never
+        stored."""
         if not covers(record.clock, *self.dot):
             return record
         replaced, written = differences(self.built_on.elements, self.sent.elements)
-        places = {place_of(element) for element in written}  # A counter that has only gained a reset is in both lists.
+        # An element in both lists is a counter that has only gained a reset, so it was not replaced.
+        places = {place_of(element) for element in written}
         replaced = [element for element in replaced if place_of(element) not in places]
         elements = sorted([element for element in record.elements if element.dot != self.dot] + replaced, key=place_of)
         siblings = [one for one in record.siblings if one.dot != self.dot]
@@ -245,7 +253,7 @@ class FirstEvent:
         return Record(record.clock, sorted(siblings, key=lambda one: one.dot), tuple(elements))
 
     def _misses_values(self, before: Record, requests: Sequence[tuple[Change, ...]]) -> bool:
-        """True if `before` holds a value that the first event should have replaced, and had not seen."""
+        """True if `before` holds a value that the first event should have replaced, but had not seen."""
         action, known = requests[0][0].action, self.built_on.clock
         if action == CLEAR:
             dots = [one.dot for one in before.siblings if one.kind != TOMBSTONE]
@@ -257,8 +265,8 @@ class FirstEvent:
         return any(not covers(known, *element.dot) for name in names for element in elements_of(before.elements, name))
 
     def _was_wrong(self, change: Change, error: CallerError | None, informed: ElementWrite) -> bool:
-        """True if the request should have been refused. A size limit does not count, nor a type that is merely hidden
-        by a concurrent one."""
+        """True if `error` shows that the stored change should have been refused. An exceeded size limit does not count.
+        Nor does a type error, if the change's type exists and a concurrent write of another type merely hides it."""
         if isinstance(error, WrongType):
             return not elements_of_type(informed.event.found.elements, change.name[:1])
         return change.action == ADD
@@ -272,7 +280,7 @@ class FirstEvent:
             if change.action == ASSIGN and any(
                 element.dot == self.dot for element in elements_of(record.elements, change.name)
             ):
-                continue  # A later assignment would have replaced this element.
+                continue  # The first event's element is still there, so no assignment in this record came after it.
             dots += [dot for dot, time in self._events(change, record) if time > self.time]
         return dots
 
@@ -294,10 +302,10 @@ class FirstEvent:
     ) -> tuple[Outcome, ...]:
         """Choose between each change's `first` outcome and the `informed` one, which accounts for missed writes.
 
-        Two coordinators may add the same member or delete the same key, and each learn of the other. One must keep its
-        first outcome, or no client is told that it made the change. This one keeps it if the others followed it.
-        Timestamps decide only against `rivals`: any other event may have been acknowledged before this one began,
-        whatever its time.
+        Two coordinators may add the same member or delete the same key, and each then learns of the other's write. One
+        must keep its first outcome, or neither client is told that it made the change. This coordinator keeps it if all
+        the missed events came after its own. Timestamps decide that only for events from other regions (`rivals`): an
+        event from this region may have been acknowledged before this one began, whatever its timestamp.
         """
         outcomes = list(informed)
         for place, change in enumerate(changes):

@@ -1,14 +1,14 @@
 """Lets a write of a counter or collection (*elements*) wait for the puts that it races with.
 
-A put is *open* until its coordinator has replied. Its second round may reset elements (`node.plain.second_round`), and
-no record shows whether it will. A reply that is computed from an open put and the elements beside it may therefore fit
-no order of the commands. So the write reads the key from the put's coordinator, which answers when its puts of that key
-have ended. Puts never wait for this read, so there is no deadlock.
+A put is *open* until its coordinator has replied. Until then it may send a *second round*, which removes elements that
+it had missed (`node.plain.second_round`). No record shows whether it will. A reply that is computed from an open put
+and the elements beside it may therefore fit no order of the commands. So the write reads the key from the put's
+coordinator, which answers when its puts of that key have ended. Puts never wait for this read, so there is no deadlock.
 
 If that node is unreachable or slow, the write assumes that the put has ended, because the bucket must stay writable.
 
-Adding the increment again on top of the put would not work: a read-and-reset that saw the first one would count it
-twice.
+Rejected: adding the increment again on top of the put. If a GETSET had returned the first copy, the increment would
+count twice.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ _TIME_SHARE: Final = 4
 
 
 class _Watched:
-    """Wraps a put's callback to notify watchers, so that puts without a race need no bookkeeping."""
+    """Wraps a put's callback so that it also calls `watchers`. Only puts that a write waits for are wrapped, so the
+    others pay nothing."""
 
     def __init__(self, callback: Callable[[Any], None]) -> None:
         self._callback = callback
@@ -55,7 +56,8 @@ def _watched(callback: Callable[[Any], None], watcher: Callable[[], None]) -> _W
 
 
 def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | BatchedPut]:
-    """This node's puts of `key` in their first round. A put in its second has already stored its result here."""
+    """This node's puts of `key` that are in their first round. A put in its second round needs no wait, because it has
+    already stored its result on this node."""
     puts: list[PutOperation | BatchedPut] = []
     for number, one in node.peers.requests.pending.items():
         if isinstance(one, PutOperation):
@@ -65,7 +67,8 @@ def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | Batche
             put = one.requests[number - one.id - 1]
             if put.key == key and isinstance(put, BatchedPut):
                 puts.append(put)
-    return [put for put in puts if put.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS)]  # A DEL changes elements.
+    # Only puts that can remove elements matter. A DEL has `FLAG_CHANGES_ELEMENTS`.
+    return [put for put in puts if put.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS)]
 
 
 def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable[[None], None]) -> None:
@@ -81,7 +84,7 @@ def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable
 
     for put in puts:
         put.reply = _watched(put.reply, partial(end, 1))
-        # A put with a conflict calls this, not `reply`.
+        # A put that needs a second round calls `on_conflicts` instead of `reply`, so watch both.
         if isinstance(put, ElementPut) and put.on_conflicts is not None:
             put.on_conflicts = _watched(put.on_conflicts, partial(end, 1))
     if puts:
@@ -103,7 +106,8 @@ def on_read(node: NodeContext, read: Handler, member: int, message: ReadAfterPut
 
 
 async def records_after(node: NodeContext, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
-    """Wait for the open puts of the members `writers`, and return the records of the other replicas among them."""
+    """Wait until the members `writers` have finished their puts of `key`. Returns the records of those that are
+    replicas of the key, except this node."""
     peers, view = node.peers, node.view
     limit_ms = max(1, min(int(node.ports.options.retry_ms), left_ms // _TIME_SHARE))
     if peers.own_number in writers:

@@ -1,18 +1,18 @@
 """Coordinates a write of elements (hashes, sets, counters) in an always-writable bucket.
 
-At most one write runs for each key. Requests that arrive meanwhile wait, and then become one write (an *event*), so a
+At most one write runs for each key. Requests that arrive during it wait, and then become one write (an *event*), so a
 busy counter costs one record for many commands.
 
 The operation is a loop of attempts. An attempt computes the write from the local record and sends it, unless it needs
 one of these steps first. After the step, the next attempt begins.
 
-- *Lease*: a command that edits or pops the old value needs the key's lease. If no majority is reachable, the write
-  continues without the requests that depend on it (`node.leases.lease_rules`).
-- *Read*: a reply depends on the old value, and the coordinator may have missed an acknowledged write. Increments of a
-  key that it keeps writing skip the read, and so do assignments and DEL at the first replica. Replicas that know more
-  then report it, and a *second round* corrects the write (`node.crdt.missed_writes`).
+- *Lease*: a command that edits or pops the old value needs the key's lease, a timed lock that a majority of replicas
+  grants. Without a majority, the requests that depend on the lease fail (`node.leases.lease_rules`).
+- *Read*: the coordinator reads other replicas, because it may have missed an acknowledged write. Increments of a key
+  that it keeps writing skip the read, and so do assignments and DEL at the first replica. Replicas then report any
+  missed writes, and a *second round* corrects the write (`node.crdt.missed_writes`).
 - *Open puts*: a write that meets a racing put waits for it to end (`node.crdt.open_puts`).
-- *Pages*: a long write, or a pass over a large collection, is computed in steps.
+- *Pages*: a very large write, or a pass over a large collection, is computed in steps.
 - *Prepare*: a pop or GETDEL is stored only after the client's node has received the data (`node.leases.handover`).
 
 A request that changes nothing is answered only when W nodes hold what it has read. Otherwise it might report a member
@@ -89,7 +89,7 @@ class ElementOperation(PendingWrite):
                 self._end_step(result)
             while self._requests and self._attempt():
                 pass
-        except Exception:  # A bug must not block later writes of this key.
+        except Exception:  # End the operation even after a bug, or later writes of this key would wait forever.
             self._fail(Failure("unknown", _BROKEN))
             raise
 
@@ -108,11 +108,12 @@ class ElementOperation(PendingWrite):
             self._fail(result)
 
     def _attempt(self) -> bool:
-        """Make one attempt. Returns True if it has only dropped some requests, so the others can try again now."""
+        """Make one attempt. Returns True if it has dropped some requests, and the others should try again
+        immediately."""
         node, key = self._node, self._key
         partition, name, _ = split_storage_key(key)
         bucket = node.view.bucket(name)
-        if bucket.serialised:  # The bucket has just been converted.
+        if bucket.serialised:  # The bucket has changed to `conflicts=none` since the requests were queued.
             self._fail(Failure("unavailable", WITHOUT_CONFLICTS))
             return False
         if node.view.has_bucket_epochs and self._path.live_buckets.ends(key, self._requests):
@@ -132,7 +133,7 @@ class ElementOperation(PendingWrite):
         has_read = self._is_current or self._read_failure is not None
         is_first = placement.read_replicas[0] == node.ports.number
         self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
-        # After a failed read, only a second round can reveal missed writes.
+        # `completes`: a second round can correct this write. That also matters after a read, which may have failed.
         completes = need_no_read(self._changes, is_first or has_read)
         if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
             self._read(bucket, placement)
@@ -165,7 +166,8 @@ class ElementOperation(PendingWrite):
         return False
 
     def _confirm(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous, strict: bool) -> None:
-        """There is nothing new to store. Reply once `found` is known to be current, and W nodes hold it."""
+        """Finish a write that changes nothing. Reply once `found` includes all acknowledged writes, and W nodes hold
+        it."""
         record, marker, digest = found
         if failure := Failure("unknown", MISSED) if self._held else self._read_failure:
             self._fail(failure)
@@ -193,8 +195,8 @@ class ElementOperation(PendingWrite):
             self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
 
     def _prepare(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous, strict: bool) -> None:
-        """Have a majority store `found`, then send the popped data to the clients' nodes. If this node fails, they can
-        complete the removal only for data that the other replicas have."""
+        """Have a majority store `found`, then send the popped data to the nodes that the clients are connected to. If
+        this node fails, those nodes finish the removal, which works only for data that the other replicas hold."""
         record, marker, digest = found
         if record is None or self._replicated_digest == digest:
             self._send_prepares()
@@ -207,7 +209,8 @@ class ElementOperation(PendingWrite):
         self._handover.prepares.send(-(-self._left_ms() // 2), self.advance)
 
     def _awaits_lease(self) -> bool:
-        """Acquire the lease, and return True, if the write needs one and has none that is still valid."""
+        """Start acquiring the key's lease, if the write needs one and holds no valid one. Returns True if it must
+        wait."""
         lease = self._lease
         if lease is None:
             if not any(map(needs_lease, self._changes)):
@@ -239,7 +242,8 @@ class ElementOperation(PendingWrite):
         self._refuse(takes_without_majority(self._node, self._key, self._requests))
 
     def _drop_resets(self, resets: list[WaitingRequest], placement: Placement) -> None:
-        """Fail these GETSETs of a counter if they lack a majority, or else pass them to `node.leases.first_region`."""
+        """Remove the requests `resets`, which are GETSETs of a counter, from this write. They fail if no majority is
+        reachable. Otherwise they wait for the key's cross-region lease (`node.leases.first_region`)."""
         node, self._barred_resets = self._node, None
         if self._lacks_majority:
             self._refuse(
@@ -256,7 +260,8 @@ class ElementOperation(PendingWrite):
                 self._leases.first_region.add(self._key, one)
 
     def _majority(self, placement: Placement) -> int:
-        """The quorum that overlaps with those of other lease holders, or 0 without a lease."""
+        """The size of a majority of replicas if the write holds the lease or belongs to a move such as RENAME, else 0.
+        A majority ensures that the next lease holder sees the write."""
         if self._has_lease() or any(map(is_of_move, self._changes)):
             return majority(len(placement.read_replicas))
         return 0
@@ -315,8 +320,9 @@ class ElementOperation(PendingWrite):
         put.start(marker, replaced)
 
     def _ask_for_missed_writes(self, operation: ElementPut) -> None:
-        """Have the replicas report writes that this one has missed. After a read only puts matter, because a put that
-        ends without finding the new elements precedes them."""
+        """Have the replicas report any writes that this write has missed. If the coordinator has read first, they
+        matter only if they are puts: a put that finishes without finding the new elements counts as the earlier write.
+        """
         if not self._is_current:
             operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
         elif self._first is not None and not self._held and self._may_follow_puts():
@@ -334,7 +340,8 @@ class ElementOperation(PendingWrite):
         return bool(self._missed_put_writers(record_of_peer(message.held)))
 
     def _missed_put_writers(self, held: Record) -> list[int]:
-        """The members of this region whose puts the record `held` may show, and this write has missed."""
+        """The members of this region that may have coordinated a put that is in `held`, and that this write has
+        missed."""
         if self._first is None or not held.siblings or not self._may_follow_puts():
             return []
         return [one for one in put_writers(held, self._first.sent.clock) if self._node.view.is_near(one)]
@@ -355,7 +362,7 @@ class ElementOperation(PendingWrite):
             self._answer(result)
 
     def _on_conflicts(self, conflicts: list[Conflict]) -> None:
-        """Begin the second round: W nodes hold the write, but some knew more than this node."""
+        """Begin the second round: W nodes hold the write, but some have reported writes that this node had missed."""
         self._node.ports.count("cell_writes_in_two_rounds")
         try:
             self._held = [record_of_peer(message.held) for message in conflicts]
@@ -401,9 +408,11 @@ class ElementOperation(PendingWrite):
                 self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
 
     def _continue_unread(self, failure: Failure) -> None:
-        """Keep the bucket writable after a failed read. A node that stores the write will report if it knows more."""
+        """Continue the write after a failed read, so that the bucket stays writable. The nodes that store the write
+        will report any writes that it has missed."""
         self._read_failure = failure
-        # These would write back a stale value or TTL.
+        # Fail the edits that keep the TTL, such as APPEND. Without the read, they could write back a stale value or
+        # TTL.
         self._refuse(([one for one in self._requests if keeps_expiry(one.request.changes)], failure))
         self._lose_majority()
 
@@ -412,14 +421,15 @@ class ElementOperation(PendingWrite):
         self._is_current = True
         sides, knowing = [get.placement.read_replicas], [one for one in get.answers if one not in get.incomplete]
         if self._lease is not None and self._lease.is_held and not are_majorities(sides, get.answers):
-            self._lease.invalidate()  # A fallback has answered in place of a replica.
+            # A fallback has answered in place of a replica, so the read may have missed the last lease holder's write.
+            self._lease.invalidate()
         elif not are_majorities(sides, knowing):
             self._lose_majority()
         if len(get.answers) >= self._w() and not get.behind(get.digest):
             self._replicated_digest = get.digest if get.placement.coordinates else NO_PREVIOUS
 
     def _keep(self, bodies: list[bytes], get: GetOperation) -> None:
-        """Merge the records that were read into this node's. Raises `StorageError` or `PeerError`."""
+        """Merge the records that were read into this node's record. Raises `StorageError` or `PeerError`."""
         records = self._node.storage.records
         for body in filter(None, bodies):
             if not get.placement.coordinates:
@@ -449,7 +459,7 @@ class ElementOperation(PendingWrite):
         self._end(failure)
 
     def _end(self, result: PutResult | Failure) -> None:
-        """Answer all requests and start the key's next operation, even after an exception, to unblock the key."""
+        """Answer all requests, and start the key's next operation even if a reply raises an exception."""
         requests, self._requests = self._requests, []
         try:
             if self._lease is not None:

@@ -1,7 +1,7 @@
-"""The merging path: writes of counters and collections in always-writable buckets.
+"""The *merging path*: handles writes of counters and collections in always-writable buckets.
 
-All nodes send a key's writes to its first usable replica, which applies them in order. With two coordinators, nearly
-every write would need a second round.
+All nodes send a key's writes to its first usable replica, which applies them in order. Two coordinators would keep
+missing each other's writes, and nearly every write would need a correction (`node.crdt.missed_writes`).
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ class OrderedForward(RetryingForward):
             self.patience_ms += first_region_ms(node, request, put.placement)
 
     def _on_late_target(self) -> None:
-        """Give up on a stalled coordinator if this node can resolve the pop or GETDEL (`node.leases.in_doubt`)."""
+        """Stop waiting for an unresponsive coordinator, if the request is a pop or GETDEL whose outcome this node can
+        get from the other replicas (`node.leases.in_doubt`)."""
         if self._origin_nodes.can_resolve(self.request) and self._has_target_stopped():
             now_ms = self.node.ports.clock.monotonic_ms()
             # Suspect the coordinator, so that the requests that resolve the outcome go to another replica.
@@ -54,7 +55,8 @@ class OrderedForward(RetryingForward):
 
 
 class OrderedPath(Path):
-    """The part that the merging and consensus paths share: one replica queues the writes of each key."""
+    """The base class for writes that one replica queues by key: those of this module, and those of `conflicts=none`
+    buckets."""
 
     def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, leases: Leases) -> None:
         super().__init__(node, live_buckets, lone_writes, leases.requeuer)
@@ -82,7 +84,8 @@ class OrderedPath(Path):
         return OrderedForward(self.node, self.leases, put)
 
     def _passes_move_locks(self, put: Put, request: PutRequest) -> bool:
-        """False if `node.leases.move_locks` has handled the write: it locks or unlocks the key, or must wait."""
+        """True if the write can proceed. False if `node.leases.move_locks` has taken it over, because it locks or
+        unlocks the key for a move such as RENAME, or must wait for such a lock."""
         locks = self.leases.locks
         if locks.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
             return False

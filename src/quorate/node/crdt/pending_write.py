@@ -1,7 +1,8 @@
 """The state of one write (*event*) of a counter or collection at its coordinator, and the computation of its record.
 
 Nothing here sends a message or waits; `node.crdt.operation` does. A *second round* corrects a write that had missed
-others (`node.crdt.missed_writes`). A *marker* is the oldest actor that this node may reuse (`dynamo.versions.actor`).
+others (`node.crdt.missed_writes`). A *marker* is the oldest actor that this node may reuse (`dynamo.versions.actor`). A
+*lease* is a timed lock on the key, which a majority of its replicas grants (`node.leases`).
 """
 
 from __future__ import annotations
@@ -44,7 +45,8 @@ MISSED: Final = "the write is stored, but this node had missed other writes of t
 
 
 class PendingWrite:
-    """The requests that one write serves, and its state. `ElementOperation` inherits it, to save an allocation."""
+    """The requests that one write serves, and its state. `ElementOperation` inherits from this class, so that each
+    write allocates only one object."""
 
     __slots__ = (
         "_barred_resets",
@@ -92,7 +94,7 @@ class PendingWrite:
         for one in requests:
             self._ends_ms = max(self._ends_ms, one.ends_ms)
         self._step = 0
-        """The step that the operation waits for, or 0."""
+        """The step of `node.crdt.operation` that is running, such as a read, or 0."""
         self._get: Any = None
         """The read that the operation waits for."""
         self._first: FirstEvent | None = None
@@ -103,9 +105,10 @@ class PendingWrite:
         """True once this node has every write that was acknowledged before the operation began."""
         self._read_failure: Failure | None = None
         self._read_records: list[Record] = []
-        """The records that a fallback has read from others. A replica merges them into its store instead."""
+        """The records that this node has read from others, if it is a fallback. A replica merges them into its store
+        instead."""
         self._reads_all = False
-        """True while a conditional write must read all usable replicas. That ends when one fails to answer."""
+        """True if a conditional write must read all usable replicas. It is cleared if that read fails."""
         self._usual_coordinator = 0
         """The replica that normally coordinates this key, or 0 if that is this node."""
         self._incremental_writes = self._put_waits = 0
@@ -116,7 +119,8 @@ class PendingWrite:
         self._lacks_majority = False
         """True if the write continues without a lease, or without having read a majority."""
         self._barred_resets: list[WaitingRequest] | None = None
-        """The GETSETs of a counter that must leave this write, because they lack a majority or a cross-region lease."""
+        """The GETSETs of a counter that this write cannot serve, because it lacks a majority or the cross-region
+        lease."""
 
     def _merged(self, found: Previous, others: list[Record]) -> Previous:
         """The local record `found`, merged with the records `others`."""
@@ -132,7 +136,8 @@ class PendingWrite:
     def _changed(self, found: Previous, rules: Rules, completes: bool) -> tuple[Record | None, int]:
         """Apply the requests to `found`. Returns the new record and its marker. Raises `Overloaded`.
 
-        The record is None if nothing has changed, or if a step of `node.crdt.operation` must come first.
+        The record is None if nothing has changed, or if a step of `node.crdt.operation`, such as a read, must come
+        first. `completes` is True if a second round can correct the write.
         """
         if self._handover is not None:
             self._handover.reset()
@@ -168,16 +173,19 @@ class PendingWrite:
         return record, marker
 
     def _needs_read(self, record: Record | None) -> bool:
-        """True if changes that could skip the read need it anyway, because the key may hold another type than `record`.
+        """True if the write must read other replicas after all, because the key may hold another type than `record`
+        shows.
 
-        In a healthy cluster, a write that replaces elements reaches their coordinator before it is acknowledged. That
-        does not hold for a key without elements, or after a failure.
+        In a healthy cluster, a put that replaces a collection reaches the collection's coordinator before it is
+        acknowledged, so that node can trust its own record. It cannot if the record has no elements, or after a
+        failure.
         """
         node, peers = self._node, self._node.peers
         if record is not None and len(record.siblings) > 1 and node.late_attempts.must_ask(self._key, record):
             return True
         if self._changes[0] == DELETE:
-            return is_paged(record)  # A second round would have to read every page.
+            # Read first if the collection is stored in pages, because a second round would have to read them all.
+            return is_paged(record)
         if not peers.steady_since:
             peers.steady_since = node.storage.new_versions.time_after(0)
         writer = last_writer(record, peers.steady_since)
@@ -186,7 +194,7 @@ class PendingWrite:
         return writer != peers.own_number and node.view.is_near(writer)
 
     def _removes_nothing(self, record: Record | None) -> bool:
-        """True if the requests only remove data from an empty key. They then get their outcomes without a write."""
+        """True if the key is empty and the requests only remove data. Sets their outcomes, since no write is needed."""
         if record is not None and holds_values(record):
             return False
         for one in self._requests:
@@ -224,8 +232,10 @@ class PendingWrite:
         write, marker = self._begin_write((shown[0], known[1], known[2]), rules)
         first.built_on, first.sent = shown[1], shown[2]
         self._set_outcomes(first.complete(write.elements, self._changes, shown[3:], rules))
-        first.built_on, first.sent = records[1], records[2]  # A later attempt may need them.
-        if not write.elements.changed:  # The replies depend on what the others held, so W nodes must store that too.
+        # Restore the whole records, in case the second round runs again.
+        first.built_on, first.sent = records[1], records[2]
+        # No correction is needed. But the replies depend on the other nodes' records, so W nodes must store the merge.
+        if not write.elements.changed:
             return known[0], known[1]
         record = write.result() if part is None else part.whole(write.elements, shown[0])
         return self._with_stored_pages(record), marker
@@ -244,7 +254,8 @@ class PendingWrite:
         return any_refused
 
     def _incremental_write(self, found: Previous, rules: Rules) -> IncrementalWrite | None:
-        """The work that a very large write must first do in steps, or None if it is done. Raises `Overloaded`."""
+        """The next computation that a very large write must run in steps before it is stored, or None if none is left.
+        Raises `Overloaded`."""
         if self._held or self._incremental_writes == PRECOMPUTATIONS_MAX:
             return None
         node, pages, last = self._node, self._pages, self._pages.incremental
@@ -272,8 +283,11 @@ class PendingWrite:
         return [member_of(actor) for actor in record.clock]
 
     def _blamed(self) -> list[WaitingRequest]:
-        """The requests to fail if the whole write is refused, as when it resets too many counters. Increments reset
-        none, and whole-key commands the most, so the latter fail first and the others try again."""
+        """The requests to fail if the whole write is refused, for example because it resets too many counters.
+
+        Commands on the whole key reset the most counters, so they fail first. Increments reset none, so they fail last.
+        The remaining requests try again.
+        """
         resets = [one for one in self._requests if one.request.changes[0].action not in (ADD, RAISE)]
         resets = [one for one in resets if one.request.changes[0].name in (b"", EXPIRY)] or resets
         return resets if resets and not self._held else self._requests
@@ -294,7 +308,7 @@ class PendingWrite:
         return self._lease.early_time() if self._lease is not None and any(map(is_conditional, self._changes)) else 0
 
     def _is_too_late(self, time: int) -> bool:
-        """True if the lease does not allow a write with this HLC time. The requests must have their outcomes."""
+        """True if the lease does not allow a write with this HLC time. Call it after `_set_outcomes`."""
         if self._lease is None:
             return False
         is_met = any(type(one.outcome) is tuple and is_conditional(one.request.changes) for one in self._requests)
@@ -302,5 +316,6 @@ class PendingWrite:
             return False
         self._is_current = False
         if is_met:
-            self._pages.incremental = None  # The precomputed result would skip the condition on the next attempt.
+            # Discard the precomputed result, so that the next attempt checks the condition again.
+            self._pages.incremental = None
         return True

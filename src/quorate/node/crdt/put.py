@@ -1,13 +1,13 @@
 """Replicates the record of a counter or collection after a write of its elements.
 
-A forwarded write can save its last message with an *early result*. The forwarding node is usually a replica, so its
-copy and the coordinator's satisfy w=2. The coordinator sends it the result ahead of the record. If that record directly
-follows its own, it stores the record, replies to its client, and acknowledges with `Status.ANSWERED`. Otherwise it
-acknowledges as usual, and waits for the result.
+A forwarded write can save one message with an *early result*. The forwarding node is usually a replica, so its copy and
+the coordinator's satisfy w=2. The coordinator sends that node the result ahead of the record. If the record directly
+follows the node's own copy, the node stores it, replies to its client, and acknowledges with `Status.ANSWERED`.
+Otherwise the node acknowledges as usual, and waits for the result.
 
-The client may thus have its reply before the coordinator knows. A second round (`node.crdt.missed_writes`) could
-replace that client's next write, so the coordinator must not begin one until the forwarding node has acknowledged
-without `ANSWERED`.
+The client may thus have its reply before the coordinator knows. A *second round*, which corrects a write that has
+missed others (`node.crdt.missed_writes`), could replace that client's next write. So the coordinator must not begin one
+until the forwarding node has acknowledged without `ANSWERED`.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Forwarder:
 
 
 class ElementPut(ExtendedPut):
-    """Sends only the changed bytes of a large record, and may send the result along with it."""
+    """A put that sends only the changed bytes of a large record, and may send an early result."""
 
     def __init__(
         self,
@@ -79,13 +79,14 @@ class ElementPut(ExtendedPut):
         self.on_conflicts: Callable[[list[Conflict]], None] | None = None
         """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
         self.is_raced: Callable[[Conflict], bool] | None = None
-        """For a write that has read first: True for the reported conflicts that still need a second round."""
+        """Tells whether a replica's reported conflict needs a second round. Set only if the write has read first."""
         self._early: tuple[Forwarder, PutResult] | None = None
         self._may_be_answered = False
         """True while the forwarding node may have replied to its client."""
 
     def require_witnesses(self, requests: list[WaitingRequest], majority: int) -> None:
-        """Wait for as many replicas, not fallbacks, as the removals among `requests` need, and for `majority`."""
+        """Require acknowledgements from replicas rather than fallbacks: at least `majority`, and as many as each
+        removal among `requests` needs (`node.crdt.removals`)."""
         node, placement = self.node, self.placement
         for one in requests:
             found = witnesses_for(node, one.request, self.bucket, placement, self.key, one.w)
@@ -95,7 +96,7 @@ class ElementPut(ExtendedPut):
             self.witnesses = Witnesses(node, placement, self.key, majority)
 
     def offer_early_result(self, request: WaitingRequest) -> None:
-        """Send the result with the record, if the put waits only for the copies here and at the forwarding node."""
+        """Arrange an early result, if the put needs only the copies on this node and on the forwarding node."""
         forwarder: object = request.reply
         if not isinstance(forwarder, Forwarder) or type(request.outcome) is Failure:
             return
@@ -170,7 +171,8 @@ def put_of(
     timeout_ms: int,
     reply: PutReply,
 ) -> ElementPut:
-    """Create the put of `record`. A large record is sent as edits of the local copy, if that has `previous_digest`."""
+    """Create the put that replicates `record`. If the local copy has `previous_digest`, a large record is sent as the
+    bytes that differ from that copy."""
     storage, body = node.storage, encode_record(record)
     storage.decoded.remember(key, body, record)
     if placement.coordinates:

@@ -38,13 +38,13 @@ NEEDS_REPLICA: Final = (
 
 
 def overlap(n: int, bucket_w: int, w: int) -> int:
-    """How many of `n` replicas are sure to include one that has each write acknowledged by `bucket_w` of them. The
-    result is 1 if the bucket or the request's `w` has chosen quorums that need not overlap."""
+    """How many of `n` replicas must be contacted to find every write that `bucket_w` of them have acknowledged. The
+    result is at most the request's `w`, and is 1 if the bucket's write quorums need not overlap."""
     return max(1, min(w, n - bucket_w + 1)) if 2 * bucket_w > n else 1
 
 
 def is_removal(request: PutRequest) -> bool:
-    """True if `request` removes an element or the whole key, now or by an expiry. Replacing the key is no removal."""
+    """True if `request` removes an element or the whole key, now or by a TTL. Overwriting the key does not count."""
     changes = request.changes
     if not changes:
         return request.delete
@@ -85,5 +85,5 @@ def needs_replica(
     clock = request.context.clock
     if not clock:
         return last_write_wins  # Without last-write-wins, an empty context replaces nothing.
-    # A context that only fallbacks have written does not cover the value that their write was meant to replace.
+    # If only fallbacks have written what the context covers, it misses the older value on the replicas.
     return all(member_of(actor) in members and member_of(actor) not in all_replicas for actor in clock)

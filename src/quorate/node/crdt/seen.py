@@ -29,7 +29,7 @@ def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
 
 
 def of_elements(elements: Iterable[Element]) -> bytes:
-    """Encode the versions of one element as readers get them, that is, without increments that were already reset."""
+    """Encode the versions of one field or member. Its counters must already exclude the increments that were reset."""
     elements = list(elements)
     clock: dict[Actor, int] = {}
     for element in elements:
@@ -46,7 +46,9 @@ def includes(context: Context, string: Sibling) -> bool:
         return False
     known = context.clock.get(string.actor, 0)
     if context.marks and (context.shown is None or string.actor in context.shown):
-        known = end_of_block(known)  # The read returned the counter's sum, so `ended` lacks this put's id.
+        # The read returned a counter's sum instead of this put's id, so match the put by the block of dots that it
+        # reserved.
+        known = end_of_block(known)
     return known >= string.counter or string.operation in context.ended
 
 

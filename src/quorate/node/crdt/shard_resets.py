@@ -1,9 +1,10 @@
 """Counter *shards* (one actor's increments) that record how much of them a *reset* has removed (`node.crdt.sums`).
 
-A large collection keeps its resets in a tree (`node.pages.reset_trees`). A merge copies them into the shards that were
-incremented concurrently, so readers never consult that tree. A *checkpoint* is a reset that applies on expiry.
+A large collection keeps its resets in a tree (`node.pages.reset_trees`). A merge copies each reset into the shard that
+was incremented concurrently, so readers never consult that tree. A *checkpoint* is a reset that takes effect when the
+increments that it saw expire.
 
-The shard keeps its dot. Its resets only grow, so two copies of it merge by taking the resets of both.
+A shard keeps its dot when it gains a reset. It never loses one, so two copies merge by taking the resets of both.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ def as_resettable(value: StoredValue) -> SumWithReset | None:
 
 
 def with_observed_reset(element: Element, earlier: Element, reset: bool) -> Element:
-    """`element` with a reset (or checkpoint) of its version `earlier`; unchanged if that is another shard's."""
+    """The shard `element`, marked as reset up to its older version `earlier`. If `reset` is False, it gets a checkpoint
+    instead. Unchanged if `earlier` belongs to another shard."""
     now, then = as_resettable(element.value), as_resettable(earlier.value)
     if now is None or then is None or (element.actor, now.run) != (earlier.actor, then.run):
         return element
@@ -50,7 +52,7 @@ def joined_twins(one: Element, other: Element) -> Element | None:
 
 
 def without_expired(elements: Elements, since: int) -> Elements:
-    """The elements written at or after the HLC time `since`. Their earlier checkpoints become resets."""
+    """The elements written at or after the HLC time `since`. Checkpoints before that time take effect as resets."""
     return tuple(
         [
             _since(element, since) if type(element.value) is SumWithReset else element

@@ -1,14 +1,14 @@
 """One actor's *sketch*: its own registers of a HyperLogLog in an always-writable bucket. An *event* is one write.
 
 Items cannot be subtracted from a sketch. If an actor adds one while another node deletes the key, the whole sketch
-would survive. So a sketch is treated as a counter shard, and a reset records the time of the last addition that it saw
-(`node.crdt.sums`). The sketch keeps a *log* of its recent additions, from which readers rebuild what the reset missed.
+would survive. So a *reset*, such as that delete, records the time of the last addition that it saw (`node.crdt.sums`).
+The sketch keeps a *log* of its recent additions, from which readers rebuild what the reset missed.
 
-The log covers the time for which a reset can be in flight. A replica that is cut off may reset much later, but only
-what it had received. So when the actor loses contact, it freezes the sketch with its log, and begins another.
+The log covers the time for which a reset can be in flight. An unreachable replica may reset much later, but only what
+it had received. So when the actor loses contact with a replica, it freezes the sketch with its log, and begins another.
 
-An addition leaves the log if a later one has raised the same register at least as high. No reset sees only the later
-one, so the result stays exact. Only a few additions remain for each register.
+An addition leaves the log if a later one has raised the same register at least as high. The result stays exact, because
+a reset that saw the later addition also saw the earlier one. Only a few additions remain for each register.
 
 The encoding is the registers, `_HEAD`, and for each event an `_EVENT` followed by its additions.
 """
@@ -27,7 +27,8 @@ from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
 from quorate.storage.element_types import Element
 
 SKETCHES_MAX: Final = 4
-"""The most sketches of one actor. If it needs more, its last sketch keeps its whole log instead."""
+"""The most sketches that one actor keeps in a key. At the limit, it keeps extending the last sketch and its log instead
+of beginning another."""
 SHORT_LOG_BYTES: Final = 4_096
 """A log up to this size is not worth shortening."""
 
@@ -44,14 +45,14 @@ _NOT_EMPTY: Final = re.compile(rb"[^\0]")
 class Sketch(NamedTuple):
     registers: bytes
     run: int
-    """The counter of the event that began this sketch."""
+    """Identifies the sketch: the counter in the dot of the event that began it."""
     lost_ms: int
-    """The time of the loss of contact after which this sketch began, or 0. It is only compared for equality, because
-    clocks can step back."""
+    """If this sketch began because a replica became unreachable, the Unix time of that loss; else 0. It is only
+    compared for equality, because clocks can step back."""
     logged_after: int
     """The log has all additions after this HLC time."""
     absorbed: int = 0
-    """The counter of the first event in the older sketches that this one includes, or 0 if it includes none."""
+    """If older sketches were merged into this one, the counter of the event that began the oldest; else 0."""
     thinned_bytes: int = 0
     """The size of the log when its superseded additions were last removed."""
     log: bytes = b""
@@ -81,7 +82,8 @@ class Sketch(NamedTuple):
         return self._replace(registers=union(older, self.registers), absorbed=min([self.absorbed or self.run, *begins]))
 
     def is_overdue(self, now_ms: int, kept_ms: int) -> bool:
-        """True if the log should be shortened. It may grow twice as old as needed, so that few writes do this."""
+        """True if the log should be shortened. Entries are needed for `kept_ms` but may stay twice as long, so that few
+        writes have to shorten it."""
         return len(self.log) > SHORT_LOG_BYTES and next(_events(self.log))[0] >> LOGICAL_BITS < now_ms - 2 * kept_ms
 
     def shortened(self, time: int) -> Sketch:
@@ -95,14 +97,16 @@ class Sketch(NamedTuple):
         return self._replace(logged_after=logged_after, thinned_bytes=min(self.thinned_bytes, len(log)), log=log)
 
     def after_reset(self, time: int) -> Sketch:
-        """A sketch of the additions after the HLC `time`, or the whole sketch if the log begins later."""
+        """A sketch of only the additions after the HLC `time`. If the log does not reach back that far, the whole
+        sketch."""
         if time < self.logged_after:
             return self
         rest, registers = self.shortened(time), bytearray(REGISTERS)
         for _, begin, end in _events(rest.log):
             for place, value in _ADDITION.iter_unpack(rest.log[begin:end]):
                 registers[place] = max(registers[place], value)
-        return rest._replace(registers=bytes(registers), logged_after=time + 1)  # So the reset applies only once.
+        # With `time + 1`, applying the same reset again changes nothing.
+        return rest._replace(registers=bytes(registers), logged_after=time + 1)
 
 
 class Writer:
@@ -117,9 +121,11 @@ class Writer:
         self._lost_ms = lost_ms
 
     def add(self, own: list[Element], raises: bool) -> list[Element] | None:
-        """Return the actor's elements `own` that remain, followed by the new one; None if nothing has to be stored.
+        """Add the registers to `own`, the actor's current sketches. Returns the sketches to store, with the changed one
+        last, or None if nothing has to be stored.
 
-        `raises` says that the key's estimate may change. Otherwise the addition matters only if a reset is in flight.
+        `raises` is True if the addition raises a register of the whole key. Otherwise it matters only if a reset is in
+        flight.
         """
         added, now_ms, lost_ms = self._added, self._now_ms, self._lost_ms
         registers, logged = added.value, list(filter(has_log, own))
@@ -129,7 +135,7 @@ class Writer:
         others = [element for element in own if element is not last]
         counter = added.counter + any(
             element.dot == added.dot for element in others
-        )  # This event may have used its first counter to assign a sketch.
+        )  # Use the next counter if this event has already assigned a sketch under the same dot.
         is_shared = sketch is not None and 0 < lost_ms != sketch.lost_ms
         if last is None or sketch is None or (is_shared and len(own) < SKETCHES_MAX and last.time < added.time):
             if not raises and not lost_ms:
@@ -144,7 +150,7 @@ class Writer:
         else:
             return None
         if others and not lost_ms and sketch.logged_after >> LOGICAL_BITS < now_ms - self._kept_ms:
-            # Every reset that can still arrive has seen all of the older sketches.
+            # Every reset that can still arrive has seen all of the older sketches, so they can merge into this one.
             others, sketch = [], sketch.absorbing(others)
         return [*others, Element(added.name, added.actor, counter, added.time, sketch.encoded())]
 

@@ -1,7 +1,7 @@
 """Reads a sorted set by name and by score.
 
-A large set stores both orders in pages (`node.pages`). For any other, the order by score is computed. Large sets that
-an old release stored keep that order in a cache until a write pages them.
+A large set is stored in pages, in both orders (`node.pages`). A smaller set is sorted by score when it is read. So is a
+large set that an old release stored without pages, and its order is cached until a write moves it into pages.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ _name: Final = attrgetter("name")
 
 
 class Place(NamedTuple):
-    """One end of a range: before all members equal to `value`, or `after` them. None is the end of the set."""
+    """One end of a range: just before the members whose score or name is `value`, or just after them if `after` is set.
+    A `value` of None means the end of the set."""
 
     value: float | bytes | None
     after: bool
@@ -51,7 +52,8 @@ class SortedSet:
         return self._ranked
 
     def followed_by(self, elements: Elements) -> SortedSet:
-        """The next version of this set. If few of `elements` have changed, it reuses this version's order."""
+        """A view of `elements`, a later version of this set. If few have changed, it updates this version's order
+        instead of sorting again."""
         new = SortedSet(elements)
         if self._ranked is None:
             return new
@@ -155,7 +157,7 @@ class RecentSortedSets:
         """The cached sets by key, least recently used first."""
 
     def read(self, name: bytes, elements: Elements) -> SortedSet:
-        """The sorted set with these elements."""
+        """A view of the sorted set with these `elements`. It reuses the order cached under `name`, if any."""
         if len(elements) < self._members_min:
             return SortedSet(elements)
         found = self._sets.pop(name, None)

@@ -5,12 +5,12 @@ saw a reset. A reset (SET, DEL, HSET, ZREM, ...) removes the shards that it sees
 before it receives the reset, and its new element then holds the whole total. So the reset stores an *observed reset*,
 which records how much of the shard it saw. Readers subtract the latest observed reset of each shard.
 
-A HyperLogLog's sketch is a shard too (`node.crdt.sketches`). Its observed resets have no amount.
+A *sketch*, one actor's part of a HyperLogLog, is a shard too. Its observed resets have no amount: readers use its *log*
+of recent additions instead (`node.crdt.sketches`).
 
 A command that sets a TTL stores *checkpoints*: observed resets that take effect when the increments they saw expire.
 
 Observed resets are elements, so they merge like all others. Their number is bounded:
-
 - An actor needs none for its own shards, so a key that is always written at one node has none.
 - Each shard has one reset and one checkpoint, and more only if they were written concurrently.
 - An actor removes the resets of its own shards that have ended.
@@ -26,9 +26,9 @@ A context carries the shards' totals that its reader saw. If they do not fit, it
 coordinator takes them from its own record. It refuses the write if that record is older than the context, or a shard
 has grown since.
 
-A register (a key of a `conflicts=none` bucket) stores plain sums, which count as shard 0, and no observed resets. After
-the bucket is converted, nothing shows how much of such a sum an earlier reader saw. So it is never incremented again,
-and a context that lacks it is refused. The same holds for sums that were written at feature level 1.
+A *register* (a key of a `conflicts=none` bucket) stores plain sums, which count as shard 0, and no observed resets. If
+the bucket becomes always writable, nothing shows how much of such a sum an earlier reader saw. So the sum is never
+incremented again, and a context that lacks it is refused. The same holds for sums that were written at feature level 1.
 """
 
 from __future__ import annotations
@@ -72,9 +72,10 @@ REPAIR_MS: Final = 86_400_000
 DELIVERY_MS: Final = 60_000
 """The time allowed for a reset to reach all reachable replicas, and for their concurrent increments to arrive here."""
 CATCH_UP_MS: Final = 600_000
-"""The time allowed for a returning replica to catch up, before resets that it may have missed are dropped for room."""
+"""The time allowed for a returning replica to catch up. Until then, resets that it may have missed are not dropped to
+make room."""
 CONTEXT_SUMS_MAX: Final = 100
-"""A collection with more elements than this has no totals in its context, because they would not fit into a token."""
+"""The context of a collection with more elements than this omits the shards' totals, which would not fit a token."""
 _RESET_BYTES: Final = 70
 """The size of an observed reset, without the name of its element."""
 _TOO_MANY_RESETS: Final = (
@@ -102,7 +103,7 @@ def shard_of(element: Element) -> Shard:
 
 
 def is_shard(element: Element) -> bool:
-    """True if `element` is a counter shard or a sketch with a log, and False if it was assigned."""
+    """True if `element` is a counter shard or a sketch with a log, and False if it holds an assigned value."""
     return _total_in(element) is not None
 
 
@@ -133,7 +134,7 @@ def observed_resets_for(elements: Iterable[Element], reset: bool = True) -> list
 
 
 def _total_in(element: Element) -> int | float | None:
-    """The total of all increments in a shard, including those that were reset. None if `element` was assigned."""
+    """The total of all increments in a shard, including those that were reset. None if `element` is not a shard."""
     value = element.value
     if isinstance(value, bytes):
         return 0 if len(value) > REGISTERS and has_log(element) else None
@@ -141,8 +142,8 @@ def _total_in(element: Element) -> int | float | None:
 
 
 def effective_resets(elements: Elements, since: int) -> dict[Shard, ObservedReset]:
-    """The observed reset that readers subtract from each shard. Checkpoints count if they precede the HLC time `since`,
-    before which everything has expired."""
+    """The observed reset that readers subtract from each shard. Everything before the HLC time `since` has expired, so
+    checkpoints before it count as resets."""
     found: dict[Shard, ObservedReset] = {}
     for observed in observed_resets_in(elements):
         if observed.reset or observed.time < since:
@@ -179,8 +180,8 @@ def without_reset_increments(elements: Elements, resets: dict[Shard, ObservedRes
 
 
 def for_register(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elements:
-    """Apply the observed resets, because a register stores none. What remains of a shard becomes a plain sum, or an
-    earlier context would subtract its part again."""
+    """`elements` with `resets` subtracted, because a register stores no observed resets. A reduced shard becomes a
+    plain sum, or a put with an older context would subtract the same increments again."""
     left = []
     for element in without_reset_increments(elements, resets):
         is_rest = isinstance(element.value, Sum) and shard_of(element) in resets
@@ -210,11 +211,11 @@ def resets_after(
     since: int,
     in_touch_ms: int | None,
 ) -> list[Element]:
-    """The elements that hold observed resets after the event `dot`, sorted. Raises `CallerError` if `new` does not fit.
+    """The elements that hold observed resets after the write `dot`, sorted. Raises `CallerError` if they do not fit.
 
-    `before` are those elements before the event, `new` is what the event observed, and `values` are the data elements
-    after it. All replicas have been reachable for `in_touch_ms`. If that is None, one may be cut off and increment any
-    shard.
+    `before` holds the observed resets before the write, and `new` those that it adds. `values` are the data elements
+    after the write. `in_touch_ms` is how long all replicas have been reachable. None means that one may be unreachable
+    and still incrementing, so no reset is dropped for its age.
     """
     if not before and not new:
         return []
@@ -225,7 +226,8 @@ def resets_after(
         if isinstance(observed, ObservedReset):
             _keep(kept, element, observed, values, dot[0])
             if not observed.reset and observed.time < since and _last_time(observed, values) >= since:
-                # The next checkpoint would replace this one, and bring expired increments back.
+                # This checkpoint has taken effect, so store it as a reset. Otherwise the next checkpoint would replace
+                # it, and the expired increments would count again.
                 new.append(replace(observed, reset=True))
     for one in new:
         _keep(kept, Element(_name_of(one, one.reset), dot[0], dot[1], time, one), one, values, dot[0])
@@ -242,19 +244,19 @@ def resets_after(
 
 
 def may_drop_resets(elements: Elements, written: list[Element], now_ms: int) -> bool:
-    """False if a write that replaces at most `written` cannot drop an observed reset for its age or for room.
+    """True if a write that replaces the elements `written` may have to drop observed resets that are old or do not fit.
 
-    `resets_after` then looks up only the writer's own shards, and those whose checkpoints have taken effect.
+    If False, `resets_after` reads only the writer's own shards, and those whose checkpoints have taken effect.
     """
     resets = reset_elements(elements)
     old_before = (now_ms - RESETS_KEPT_MS // 2) << LOGICAL_BITS
-    # Each checkpoint may add a reset, and each shard a reset and a checkpoint.
+    # The size can at most double: each checkpoint may add a reset, and each shard a reset and a checkpoint.
     size_bytes = sum(map(_size_of, resets)) + sum([_RESET_BYTES + len(element.name) for element in written])
     return 2 * size_bytes > ELEMENTS_BYTES_MAX or any(element.time < old_before for element in resets)
 
 
 def require_room_for_resets(count: int, name_bytes: int = 0) -> None:
-    """Raise `CallerError` if a key cannot hold observed resets for `count` shards. The check reads no pages."""
+    """Raise `CallerError` if a key cannot hold observed resets for `count` shards."""
     if count * (_RESET_BYTES + name_bytes) > ELEMENTS_BYTES_MAX:
         raise CallerError(_TOO_MANY_RESETS)
 
@@ -262,15 +264,16 @@ def require_room_for_resets(count: int, name_bytes: int = 0) -> None:
 def with_observed_resets(
     before: Elements, kept: Elements, seen: tuple[ObservedReset, ...], dot: Dot, time: int
 ) -> Elements:
-    """The elements after the put `dot`: those of `before` that it has `kept`, and observed resets for the others.
+    """The elements after the put `dot`: those that it has `kept`, plus observed resets for the shards that it has
+    removed from `before`.
 
-    `seen` are the observed resets in the put's context. Raises `CallerError` if they do not fit.
+    `seen` are the observed resets in the put's context. Raises `CallerError` if the resets do not fit.
     """
     standing = set(kept)
     removed = [element for element in before if element not in standing]
     new = [one for one in seen if one.reset] + observed_resets_for(removed)
-    # Store the context's resets again: another replica may have dropped this node's copy for an equal one, which the
-    # put replaces.
+    # Store the context's resets under the put's dot, even if this node already has them. Another replica may have
+    # dropped this node's copy in favour of an equal one, and the put removes that one.
     carried = set(seen)
     older = tuple([element for element in reset_elements(before) if element.value not in carried])
     resets = resets_after(older, new, kept, dot, time, 0, None if PARTIAL in carried else 0)
@@ -287,12 +290,13 @@ def context_resets_in(elements: Elements) -> tuple[ObservedReset, ...]:
 
 
 def totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
-    """The resets and shard totals for the context of a read, so that a put with it resets only the increments read."""
+    """The observed resets and shard totals that a read puts into its context. A put with that context then resets only
+    the increments that were read."""
     if len(elements) <= CONTEXT_SUMS_MAX:
         totals = observed_resets_for(elements)
         is_partial = are_paged(elements) and any(map(_has_paged_sums, elements))
-    else:  # Looking at each element would slow down every read.
-        # An actor adds only to its latest sketch.
+    else:  # Skip the fields and members of a large collection: scanning them would slow down every read.
+        # Only each actor's latest sketch can still grow, so the context needs no others.
         last = {observed.actor: observed for observed in observed_resets_for(elements_of(elements, HYPERLOGLOG))}
         totals = (
             observed_resets_for(elements_of(elements, COUNTER)) + sorted(last.values(), key=_time)[-CONTEXT_SUMS_MAX:]
@@ -304,8 +308,8 @@ def totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
 
 
 def register_totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
-    """`totals_in` for a register. The context is flagged `PARTIAL`: if the bucket becomes always writable, only a
-    replica can check that the totals still hold."""
+    """Like `totals_in`, for a register. A context with counters is always flagged `PARTIAL`, so that a replica checks
+    its totals if the bucket becomes always writable."""
     totals = totals_in(elements)
     if PARTIAL not in totals and (totals or (elements and elements[-1].name == HYPERLOGLOG)):
         return (*totals, PARTIAL)
@@ -323,12 +327,13 @@ def _has_type(elements: Elements, kind: bytes) -> bool:
 
 
 def lacks_totals(record: Record | None, seen: Context) -> bool:
-    """True if neither the context nor `record` shows how much of each shard the writer has read."""
+    """True if neither the context `seen` nor `record` shows how much of each shard the client has read."""
     elements = () if record is None else record.elements
     if PARTIAL in seen.marks:
         if record is None or not descends(record.clock, seen.clock):
             return True
-    elif len(elements) <= CONTEXT_SUMS_MAX:  # Early releases did not flag the contexts of large collections.
+    # A large collection is checked even without the flag, because early releases did not set `PARTIAL`.
+    elif len(elements) <= CONTEXT_SUMS_MAX:
         return False
     carried = {(observed.name, observed.actor, observed.run) for observed in seen.marks}
     for element in elements:
@@ -339,7 +344,8 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
 
 
 def misses_register_write(record: Record, seen: Context) -> bool:
-    """True if the key may have rewritten its sums or sketches as a register since the read that returned `seen`."""
+    """True if a write under `conflicts=none` may have changed the key's counters or sketches since the read that
+    returned `seen`."""
     for element in value_elements(record.elements):
         known = end_of_block(seen.clock.get(element.actor, 0))
         if known >= element.counter:
@@ -352,8 +358,10 @@ def misses_register_write(record: Record, seen: Context) -> bool:
 
 
 def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bool:
-    """True if `element` was written under `conflicts=none`, and may include a HyperLogLog sketch that was read. Such a
-    sketch has no log. A copied one has none either, but it creates the key."""
+    """True if `element` is a sketch that was written under `conflicts=none`, and may include one that `seen` covers.
+
+    Such a sketch has no log. A sketch from COPY has none either, and is recognised because it created the key.
+    """
     if has_log(element):
         return False
     expiries = expiry_elements(record.elements)
@@ -363,16 +371,20 @@ def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bo
 
 
 def outgrows_log(record: Record, seen: Context) -> bool:
-    """True if a sketch has grown since the read that returned `seen`, and its log no longer shows by what."""
+    """True if a sketch has grown since the read that returned `seen`, and its log no longer reaches back to that
+    read."""
     logs = sorted([one for one in seen.marks if one.name == HYPERLOGLOG], key=_time)
-    read = {(one.name, one.actor, one.run): one for one in logs}  # The latest entry of a shard wins.
+    # `logs` is sorted by time, so this keeps the latest entry of each shard.
+    read = {(one.name, one.actor, one.run): one for one in logs}
     logged = list(filter(has_log, elements_of(record.elements, HYPERLOGLOG)))
     resets = effective_resets(record.elements, 0) if logged else {}
     for element in logged:
         sketch, observed, reset = sketch_in(element), read.get(shard_of(element)), resets.get(shard_of(element))
         if observed is None:
             if reset is None and 0 < sketch.absorbed <= end_of_block(seen.clock.get(element.actor, 0)) < sketch.run:
-                return True  # This sketch began after the read, and has absorbed a sketch that was read.
+                # This sketch began after the read, but includes an older one that was read. The two cannot be
+                # separated.
+                return True
         elif (reset is None or reset.counter < observed.counter) and observed.time < sketch.logged_after:
             return True
     return False
@@ -386,7 +398,7 @@ def _keep(
     kept: dict[bytes, Element], element: Element, observed: ObservedReset, values: Elements, writer: Actor
 ) -> None:
     if observed.actor == writer and _last_time(observed, values) < 0:
-        return  # The writer's own shard has ended, so no later total of it can arrive.
+        return  # Drop the reset: its shard is the writer's own and is gone, so no later total of that shard can arrive.
     rival = kept[element.name].value if element.name in kept else None
     if not isinstance(rival, ObservedReset) or rival.counter < observed.counter:
         kept[element.name] = element
@@ -439,7 +451,7 @@ def _is_superseded(element: Element, by_name: dict[bytes, Element]) -> bool:
 def _with_room(
     by_name: dict[bytes, Element], resets: list[Element], values: Elements, time: int, in_touch_ms: int | None
 ) -> list[Element]:
-    """Drop expendable observed resets, oldest first, until the others fit or none is expendable."""
+    """Drop observed resets that are safe to lose, oldest first, until the rest fit or no more can be dropped."""
     resets = [element for element in resets if not _is_superseded(element, by_name)]
     excess_bytes = sum(map(_size_of, resets)) - ELEMENTS_BYTES_MAX
     dropped: list[Element] = []

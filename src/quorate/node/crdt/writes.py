@@ -2,6 +2,7 @@
 
 The requests that were queued for one key are applied in order, and become one write, or *event* (`node.crdt.events`). A
 *shard* is one actor's part of a counter, and an *observed reset* records how much of it was removed (`node.crdt.sums`).
+Expired values can stay in the record, because another node may have extended their TTL (`node.expiry`).
 """
 
 from __future__ import annotations
@@ -91,7 +92,8 @@ def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
     refuse_overflow(sum_)
     if isinstance(sum_, int):
         return sum_
-    if abs(sum_) >= _FLOAT_INTEGERS_END:  # A float would round whole increments away.
+    # A float this large would lose whole increments to rounding, so store an integer if possible.
+    if abs(sum_) >= _FLOAT_INTEGERS_END:
         if sum_ == int(sum_) and abs(sum_) <= COUNT_MAX:
             return int(sum_)
         if isinstance(amount, int):
@@ -117,10 +119,10 @@ class ElementWrite:
         size_bytes: int = -1,
         beside: tuple[int, int] | None = None,
     ) -> None:
-        """`time` is an HLC time after everything in `record`. `size_bytes` is its encoded size (-1: unknown).
+        """`time` is an HLC time after everything in `record`. `size_bytes` is the record's encoded size (-1: unknown).
 
-        If `record` is part of a large collection, `beside` counts the other members and bytes (`node.pages`). None
-        means that the key cannot be stored in pages.
+        For a collection that is stored in pages (`node.pages`), `record` holds only some members, and `beside` is the
+        number and size of the others. `beside` is None if the key cannot be stored in pages.
         """
         self._beside = beside or (0, 0)
         self._limits = (ELEMENTS_MAX, ELEMENTS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
@@ -143,9 +145,9 @@ class ElementWrite:
         """The type that readers see, or None if it must be computed again."""
         self._revealed: bytes | None = None
         self._growth = (0, 0)
-        """The most elements and bytes that the current request adds."""
+        """Upper bounds on the number of elements and bytes that the current request adds."""
         self._room = (0, 0)
-        """The elements and bytes that may be added before the collection must be measured again, which is slow."""
+        """How many elements and bytes can still be added without measuring the collection again, which is slow."""
         if size_bytes >= 0:
             count = len(self._elements)
             size_bytes += _ELEMENT_BYTES * count + self._beside[1]
@@ -163,7 +165,9 @@ class ElementWrite:
                 raise precomputed
             return precomputed
         if LOCK_SOURCE <= changes[0].action <= RELEASE:
-            return [1]  # A request for a move lock is queued only to wait for earlier writes.
+            # Locking or unlocking a key for a move such as RENAME writes nothing. The request is queued only to wait
+            # for earlier writes.
+            return [1]
         if changes[0].action != CLEAR and not (changes[0].action == REMOVE_SEEN and changes[0].name == read.COUNTER):
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
         if changes[-1].action == KEEP_EXPIRY:
@@ -183,8 +187,8 @@ class ElementWrite:
         return outcomes
 
     def _apply_keeping_expiry(self, changes: tuple[Change, ...]) -> list[Outcome]:
-        """Apply changes that write a string, and keep the key's TTL. No rollback is needed: a patch or a guard is
-        refused before it changes anything."""
+        """Apply changes that write a string, and keep the key's TTL. Unlike `apply`, this needs no rollback, because
+        these changes can fail only before they modify anything."""
         event, kept, edited = self.event, self._expiry_to_keep(), [] if self._string() else self._siblings
         outcomes: list[Outcome] = [self._patch(one) if one.action == PATCH else self._apply(one) for one in changes]
         event.kept, event.expiry_ms, event.own = kept, max(0, kept.expiry_ms), kept.expiry_ms >= 0
@@ -218,7 +222,7 @@ class ElementWrite:
         self._clear_for_edit(size)
         self.event.since = since
         if content_type == read.NUMBER_TYPE and value != old:
-            content_type = ""  # An edited number is unlikely to be JSON.
+            content_type = ""  # The edited value is unlikely to be a number still, so drop the JSON content type.
         self._write_string(value, content_type, blind=False)
         return size
 
@@ -234,7 +238,8 @@ class ElementWrite:
         ]
 
     def reveal(self, kind: bytes) -> bool:
-        """Allow changes to elements of the type `kind` that a concurrent type hides. True if any are hidden."""
+        """Allow changes to elements of the type `kind`, although a concurrent write of another type hides them from
+        readers. Returns True if there are such elements."""
         elements = self._now()
         is_hidden = (
             bool(kind and read.elements_of_type(elements, kind)) and read.shown_type(self._siblings, elements) != kind
@@ -292,7 +297,8 @@ class ElementWrite:
     def _apply(self, change: Change) -> Outcome:
         name, action = change.name, change.action
         if action in (CLEAR, ADOPT):
-            self.changed |= action == ADOPT and bool(name)  # `node.pages.partial_records.RecordWrite` adds the tree.
+            # `ADOPT` only clears the key here. `node.pages.partial_records.RecordWrite` adds its prebuilt collection.
+            self.changed |= action == ADOPT and bool(name)
             return self._clear()
         if action == EXCHANGE:
             return self._exchange(change)
@@ -340,7 +346,7 @@ class ElementWrite:
         assert isinstance(how, bytes) and (before is None or isinstance(before, float))
         score = rescoring.applied(how, before)
         if score is None or (before is not None and read.score_of(score) == read.score_of(before)):
-            return UNCHANGED  # An assignment would undo a concurrent removal.
+            return UNCHANGED  # Do not assign the same score again, because that would undo a concurrent removal.
         self._reset(name, [self.event.element(name, read.score_of(score))])
         return CHANGED
 
@@ -359,8 +365,8 @@ class ElementWrite:
         return self._keeps_expired() and bool(read.elements_of(self.event.found.expired, name))
 
     def _take(self, name: bytes) -> None:
-        """Remove the live value of `name`, which a client receives. Expired values stay: no client has received them,
-        and the other side of a partition may have extended their TTL."""
+        """Remove only the live value of `name`, which the command returns to its client. Expired values stay: no client
+        has received them, and the other side of a partition may have extended their TTL."""
         event, elements = self.event, self._at(name)
         event.new_resets += observed_resets_for([element for element in elements if element.actor != self._actor])
         event.remove_copies(elements)
@@ -394,13 +400,14 @@ class ElementWrite:
         since = self.event.since
         if not self._shown or since > time or is_replaced_after(self._record, time):
             raise CallerError(NOT_CONTINUED)
-        return CONTINUED if since else None  # A transaction's copies and old records have no creation time.
+        # None means "not checked": a transaction's copies and old records do not show when the key was created.
+        return CONTINUED if since else None
 
     def _meets(self, change: Change, elements: list[Element]) -> bool:
         conditions = change.conditions
         if conditions == IF_UNCHANGED:
             self._refuse_unread(change, elements)
-            return False  # The guard is a `REMOVE`, which must not be applied.
+            return False  # The check has passed. It is encoded as a `REMOVE`, so return False to skip the removal.
         if conditions & IF_KEY_PRESENT:
             return bool(self._siblings) or read.has_names(self._now())
         if (conditions & IF_ABSENT and elements) or (conditions & IF_PRESENT and not elements):
@@ -443,7 +450,8 @@ class ElementWrite:
         return number if isinstance(number, int) and isinstance(amount, int) else text_of(number)
 
     def _add_to_score(self, name: bytes, elements: list[Element], amount: float) -> bytes:
-        """Add `amount` to a member's score. An infinite result is assigned, since no increment can change it."""
+        """Add `amount` to a member's score. An infinite result is stored as an assignment rather than in a shard, since
+        no increment can change it."""
         before = self._value(elements) or 0.0
         assert isinstance(before, float)
         score = _added(before, amount)
@@ -453,12 +461,14 @@ class ElementWrite:
             self._reset(name, [self.event.element(name, read.score_of(score))])
         else:
             self._write_sum(name, elements, own, added)
-            if self._linear and self._value(self._written[name]) != score:  # Adding the shards has rounded differently.
+            # The sum of the shards rounds differently from Redis's single addition, so assign the exact score.
+            if self._linear and self._value(self._written[name]) != score:
                 self._reset(name, [self.event.element(name, read.score_of(score))])
                 # An empty shard shows that the score includes increments.
                 self._write_sum(name, self._written[name], None, 0)
         self.changed = True
-        after = self._value(self._written[name])  # This may differ from `score` in the last digit.
+        # Return what readers will see, which may differ from `score` in the last digit.
+        after = self._value(self._written[name])
         assert isinstance(after, float)
         return read.score_of(after)
 
@@ -468,12 +478,14 @@ class ElementWrite:
         others = [element for element in elements if element is not own]
         counter = self._counter
         if any(element.actor == self._actor and element.counter == counter for element in others):
-            counter = self._last_counter = counter + 1  # This event has used its first counter to assign the element.
+            # This event has already assigned the element under its first counter, so the shard needs the next one.
+            counter = self._last_counter = counter + 1
         value = Sum(self._counter if own is None else shard_of(own)[2], amount) if event.merges else amount
         self._written[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
     def _own_sum(self, elements: list[Element]) -> Element | None:
-        """The shard that this actor adds to, if any: never one partly reset, or written under `conflicts=none`."""
+        """This actor's shard among `elements`, or None if it must begin a new one. A shard cannot be continued after a
+        partial reset. Nor can one from a `conflicts=none` bucket, once the bucket is always writable."""
         resets, merges = self.event.resets, self.event.merges
         for element in elements:
             value = element.value
@@ -518,11 +530,12 @@ class ElementWrite:
         else:
             after = [event.element(name, sketches.union(own, registers))] if raises else None
         if after is None:
-            # Most additions to a large HyperLogLog raise no register. They still restart the bucket's `ttl`.
+            # No HyperLogLog register changes, but the record must still be stored if the write restarts the bucket's
+            # `ttl`.
             self.changed |= event.expiry_after_write() != event.expiry_ms
             return 0
         self._last_counter = max(self._last_counter, after[-1].counter)
-        # The remaining elements keep their stored form, with no resets subtracted.
+        # Take the remaining sketches from `elements`, not from `after`, whose copies have their resets subtracted.
         staying = [element.dot for element in after[:-1]]
         self._written[name] = [*[one for one in elements if one.actor != self._actor or one.dot in staying], after[-1]]
         self.changed = True
@@ -536,7 +549,8 @@ class ElementWrite:
         self._shown = None
         self.event.cleared, self.event.may_spare, self.event.kept = True, False, NOTHING_KEPT
         self.event.begin_key_epoch()
-        # Expired values go too, or an extension of their TTL on another node would bring back deleted data.
+        # Store the delete even if all values have expired. Otherwise another node's extension of their TTL would bring
+        # them back.
         self.changed |= had or holds_values(self._record)
         return int(had)
 
@@ -554,7 +568,7 @@ class ElementWrite:
             self._clear_taken()
             return strings[-1].value if strings else None
         assert isinstance(change.value, bytes)
-        self.event.note_edit_of([])  # The command may have read a tombstone.
+        self.event.note_edit_of([])  # If the key was deleted, keep a late retry of that delete from undoing this write.
         spares = self._has_expired(read.COUNTER) or (bool(change.name) and self._keeps_expired())
         if spares and len(self._now()) == len(self._at(read.COUNTER)):
             self._take(read.COUNTER)
@@ -569,8 +583,9 @@ class ElementWrite:
         return strings[-1].value if strings else None
 
     def _since_for(self, value: bytes) -> int:
-        """The HLC time at which the key counts as created once `value` replaces what the command read. For text that is
-        now, because text hides increments anyway."""
+        """The HLC time at which the key counts as created after `value` replaces its string. A number may keep the old
+        time, so that concurrent increments still count. Text gets the current time, because it hides increments anyway.
+        """
         return self.event.time if number_of(value) is None else self.event.since_after_read_and_reset()
 
     def _clear_taken(self) -> None:
@@ -614,9 +629,10 @@ class ElementWrite:
         return 1
 
     def _note_taken(self, puts: tuple[int, ...]) -> None:
-        """List the ids `puts` as consumed. Their values are already replaced, but a late retry could restore them."""
+        """Record the ids `puts` as replaced. Their values are already gone, but a late retry could restore them."""
         event = self.event
-        if event.found.lives or not holds_values(self._record):  # An expired value may yet be extended.
+        # Skip this if the key holds only expired values, because another node may yet extend their TTL.
+        if event.found.lives or not holds_values(self._record):
             event.taken += puts
             self.changed |= bool(puts) and event.names_taken()
 
@@ -630,7 +646,8 @@ class ElementWrite:
             if shard not in shards or (earlier is not None and earlier.counter >= observed.counter):
                 continue
             amount = observed.amount
-            if earlier is not None and name != read.COUNTER:  # A collection's reader saw the total minus that reset.
+            # A reader of a collection saw the total minus the earlier reset, so add that back.
+            if earlier is not None and name != read.COUNTER:
                 amount = amount_of(total([amount, earlier.amount]))
             resets.append(
                 ObservedReset(name, observed.actor, observed.run, observed.counter, observed.time, amount, True)

@@ -1,7 +1,7 @@
 """Forwards a change of a TTL to a replica, from a region that does not store the key.
 
-Taking the key's lease from that region would cost a third round trip between regions. A change that may have arrived is
-not sent again, because its first copy could undo a later change.
+Making the change from that region would cost a third round trip between regions, for the key's lease. A change that may
+have arrived is not sent again, because a delayed copy could undo a later change.
 """
 
 from __future__ import annotations

@@ -14,27 +14,30 @@ from quorate.node.expiry.strings import as_blind, kind_of
 
 class KeptExpiry(NamedTuple):
     origin: Origin = ()
-    """The write from which the TTL is inherited. Empty if the new value starts its own."""
+    """The write at which the inherited TTL began. Empty if the new value inherits no TTL."""
     changes: int = 0
     expiry_ms: int = -1
     """The expiry that a client has set (0: never), or -1 if the bucket's TTL applies."""
     stamp: Stamp | None = None
 
     def changed(self, time: int, now_ms: int, expiry_ms: int) -> KeptExpiry:
-        """This expiry after the edit, at the HLC `time`, also changes it to `expiry_ms`."""
+        """The inherited TTL, after the edit at the HLC `time` has also set the expiry to `expiry_ms`."""
         stamp = self.stamp.changed(time) if self.stamp else None
         return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms), stamp=stamp)
 
     def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
-        """The new value's `Sibling.kind`. `own`: a client has set the expiry. `blind`: the write has no context."""
+        """The `Sibling.kind` of the new value. `own` is True if a client has set the expiry, and `blind` if the write
+        has no context."""
         if not self.origin:
             return as_blind(kind_of(expiry_ms, own)) if blind else kind_of(expiry_ms, own)
         kind = self.changes * EXPIRY_CHANGED + (0 if own else BY_BUCKET)
-        return kind + BLIND if blind and kind else kind  # `as_blind` would count as a change of the expiry.
+        # Add the flag directly, because `as_blind` could also raise the count of TTL changes in `kind`.
+        return kind + BLIND if blind and kind else kind
 
 
 def expiry_to_keep(record: Record, now_ms: int) -> KeptExpiry:
-    """The TTL that an edit of `record` inherits. An expired key keeps `origin`, as it may be extended elsewhere."""
+    """The TTL that an edit of `record` inherits. It has an `origin` even if the key has expired, because another
+    replica may have extended that TTL."""
     found = key_epoch_of(record, now_ms)
     expiry_ms = found.expiry_ms if found.lives and found.own else -1
     if found.siblings and not (found.since or found.elements or found.expiry_ms):

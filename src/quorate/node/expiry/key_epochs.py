@@ -64,7 +64,7 @@ class KeyEpoch:
         self.elements = elements
         """The live elements that hold values. Counter resets are not yet subtracted (`node.crdt.sums`)."""
         self.expired: Elements = ()
-        """The elements with values from earlier epochs."""
+        """The elements that hold values of earlier, expired epochs."""
         self.since = 0
         """The HLC time at which the epoch began. Everything older has expired."""
         self.previous = 0
@@ -112,7 +112,8 @@ def has_expired(record: Record, now_ms: int) -> bool:
 
 
 def is_replaced_after(record: Record, time: int) -> bool:
-    """True if a delete, a string or a new key epoch is later than the HLC `time`, even beside concurrent members."""
+    """True if the key was deleted, set to a string or created again after the HLC `time`, even if members from
+    concurrent writes remain."""
     begins = [element.value.since for element in expiry_elements(record.elements) if isinstance(element.value, Expiry)]
     return any(one > time for one in begins) or any(sibling.time > time for sibling in record.siblings)
 
@@ -130,7 +131,8 @@ def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
 
 
 def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements, now_ms: int) -> KeyEpoch:
-    """The current key epoch with its live `values`. `heads` are the elements `LATEST` and `EXPIRY`."""
+    """The key's current epoch, with those of `siblings` and `values` that are live in it. `heads` are the record's
+    `LATEST` and `EXPIRY` elements."""
     found = KeyEpoch(siblings, values)
     only = None if siblings else _undisputed(heads)
     if only is not None and not 0 < (expiry_ms := only.expiry_ms) <= now_ms:
@@ -150,7 +152,8 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
         while count < len(intervals) and (not expiry_ms or intervals[count].since < max(end, found.since + 1)):
             count += 1
             expiry_ms, own, end = _decide(intervals[:count])
-        # If a later epoch has begun, its writer saw this one end, whatever this node's clock shows.
+        # Only the last epoch can be live. If a later one has begun, its writer saw this one expire, whatever this
+        # node's clock shows.
         if not expiry_ms or (expiry_ms > now_ms and count == len(intervals)):
             found.expiry_ms, found.own = expiry_ms, own
             break
@@ -167,7 +170,8 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
 
 
 def _undisputed(heads: Elements) -> Expiry | None:
-    """The interval that decides in the usual cases: the only one, or a command's for the same epoch. Else None."""
+    """A fast path: the interval that sets the key's expiry, or None if the intervals must be compared. It covers a
+    single interval, and an `EXPIRY` beside a `LATEST` of the same epoch."""
     last = heads[-1].value if heads else None
     if not isinstance(last, Expiry) or last.keeps_expired:
         return None
@@ -195,13 +199,15 @@ def _decide(intervals: list[_Interval]) -> tuple[int, bool, int]:
         by_command = by_command or interval.by_command
     longest: _Interval | None = None
     for interval in intervals:
-        # A command changes the strings that it sees. Any other string is concurrent, and must not expire early.
+        # A command's TTL overrides `LATEST`, but not strings. The command has updated the strings that it saw, so a
+        # string with another expiry is concurrent, and must not expire early.
         if (interval.by_command or interval.is_string or not by_command) and (
             longest is None or interval.outlasts(longest)
         ):
             longest = interval
     assert longest is not None
-    if by_command and not longest.own:  # The longest is a string with the bucket's TTL, which later writes renew.
+    # The longest interval is a string with the bucket's TTL. Later writes renew that TTL, so use the longest renewal.
+    if by_command and not longest.own:
         for interval in intervals:
             if not interval.own and interval.outlasts(longest):
                 longest = interval
@@ -210,7 +216,8 @@ def _decide(intervals: list[_Interval]) -> tuple[int, bool, int]:
         return 0, own, 0
     end = expiry_ms << LOGICAL_BITS
     for interval in intervals:
-        # A write that knew this expiry belongs to the epoch, even if its clock was ahead.
+        # A write that repeats this expiry belongs to the epoch, even if a fast clock dated it later. So end the epoch
+        # after that write.
         if interval.expiry_ms == expiry_ms:
             end = max(end, interval.time + 1)
     return expiry_ms, own, end

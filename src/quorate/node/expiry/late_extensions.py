@@ -1,9 +1,11 @@
 """Decides which expired values a write must keep, because an extension of their TTL may still arrive.
 
-These are values that have only just expired, and values that the key held when contact with a replica was lost. A full
-key drops the strings whose extensions hinted handoff would have delivered by now, or else refuses the write.
+These are values that have only just expired, and values that the key held when contact with a replica was lost. If they
+take too much room, the write drops the strings whose extensions hinted handoff would have delivered by now. If that is
+not enough, the write is refused.
 
-A *key epoch* is one life of a key, from creation to expiry, and a *boundary* separates two (`key_epochs`).
+A *key epoch* is one life of a key, from creation to expiry. A *boundary* is an element that separates two epochs
+(`key_epochs`).
 """
 
 from __future__ import annotations
@@ -21,19 +23,22 @@ from quorate.node.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT
 from quorate.storage.element_types import Element, Elements
 
 BOUNDARIES_MAX: Final = 16
-"""The most boundaries between recent key epochs. They are spread over `Rules.under_way_ms`."""
+"""The most boundaries between recent key epochs. They are spread evenly over the time for which an extension can be in
+flight (`Rules.under_way_ms`)."""
 ALL_BOUNDARIES_MAX: Final = 64
 """The most boundaries in a record, including those kept for unreachable replicas. Every read must sort them."""
 
 _SKEW_MS: Final = 500
-"""A value with a time up to this long after a loss of contact may really be older, if its writer's clock was ahead."""
+"""The allowance for clock skew: a value dated up to this long after a loss of contact may have been written before
+it."""
 _NO_ROOM: Final = (
     "this key keeps too many expired values that another region or an unreachable replica may have prolonged; "
     "try again later, give it a longer TTL, or replace it with SET or DEL"
 )
 
 Periods = list[tuple[int, int]]
-"""Ranges of Unix milliseconds. An unreachable replica may know the values that the key held during them."""
+"""Ranges of Unix milliseconds. An unreachable replica may have received the values that the key held in these
+ranges."""
 
 
 def _periods(rules: Rules) -> Periods:
@@ -62,7 +67,8 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
     for one in record.siblings:
         if _has_expired(one, now_ms):
             held_until = times[bisect_left(times, one.expiry_ms << LOGICAL_BITS, hi=len(times) - 1)]
-            # Writes of elements renew the bucket's TTL without changing the string.
+            # Writes to a counter or collection renew the bucket's TTL without updating the string. So if the key has
+            # one, assume that the string lived until the next sibling was written.
             ended_ms = held_until >> LOGICAL_BITS if has_names(record.elements) else one.expiry_ms
             is_recent = rules.has_other_regions and now_ms < ended_ms + SUPERSEDED_KEPT_MS
             if is_recent or _overlaps(one.time, held_until, periods):
@@ -80,9 +86,10 @@ def spared_strings(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
 
 
 def with_room(strings: list[Sibling], record: Record, new_bytes: int, now_ms: int, rules: Rules) -> list[Sibling]:
-    """Those of `strings` that fit beside `new_bytes`. Raises `CallerError` if too many must stay."""
+    """Those of `strings` to keep beside a new value of `new_bytes`. Raises `CallerError` if too many must stay."""
     expired = [one for one in strings if _has_expired(one, now_ms)]
-    # Keep half of the room free: a coordinator that has just restarted cannot drop any of them.
+    # Start dropping at half of the limit. A coordinator that has just restarted cannot drop any expired strings, and
+    # needs the other half.
     if _share_of_room(expired, new_bytes) <= 0.5:
         return strings
     awaited = _may_live_elsewhere(record, now_ms, rules, _periods_before_handoff(rules))
@@ -98,14 +105,15 @@ def _share_of_room(expired: list[Sibling], new_bytes: int) -> float:
 
 
 def require_room_for_elements(expired: Elements) -> None:
-    """Raise `CallerError` for too many expired counters or HyperLogLogs. Members have separate limits."""
+    """Raise `CallerError` if `expired` has too many counters or HyperLogLogs. Other types have their own limits."""
     sums, sketches = elements_of_type(expired, COUNTER), elements_of_type(expired, HYPERLOGLOG)
     if len(sums) > EXPIRED_SUMS_MAX or len(sketches) > EXPIRED_SKETCHES_MAX:
         raise CallerError(_NO_ROOM)
 
 
 def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
-    """The first range between `boundaries` (HLC times) whose writes no unreachable replica has, or (0, 0)."""
+    """The first range between `boundaries` (HLC times) that can be dropped, because no unreachable replica has received
+    its writes. (0, 0) if there is none."""
     gap, periods = (0, 0), _periods(rules)
     for begin, end in pairwise(boundaries):
         if not _overlaps(begin, end, periods):

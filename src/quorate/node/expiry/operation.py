@@ -1,8 +1,8 @@
 """Changes a key's TTL: read R replicas, change the expiry in the merged record, and write that to W replicas.
 
 This creates no version, so a put between the read and the write survives on every replica. It needs no actor either, so
-any node in one of the key's regions can do it. The node holds the key's lease, so that a concurrent move of the key
-either copies the new TTL or has finished.
+any node in one of the key's regions can do it. The node holds the key's *lease*, a timed lock, so that a concurrent
+RENAME or other move of the key either copies the new TTL or has finished.
 
 A counter or collection (a key with *elements*) instead gets its TTL through a write at its coordinator.
 
@@ -80,13 +80,14 @@ class ExpiryOperation:
             self._reply(node.load.put_failed(lease.refusal))
             return
         bucket = node.view.bucket_of(key)
-        # The bucket has changed while this request waited for the lease.
+        # While this request waited for the lease, the bucket was deleted, replaced or changed to `conflicts=none`.
+        # Route the request again.
         if bucket.serialised or node.view.is_retired(key):
             self._release()
             node.change_expiry(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
             return
         placement = bucket.placement_of(key)
-        # A node that is not a replica has only hints, so its own answer does not count.
+        # If this node is not a replica, it holds only hints, so one more answer is needed.
         r = bucket.properties.r_before_write + (not placement.coordinates)
         if lease is not None and lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1
@@ -112,7 +113,7 @@ class ExpiryOperation:
             self._reply(lacks_replica(node, placement))
             return
         if not get.merged or node.view.version != get.version:
-            # The ring has changed since the read, and the key may have other replicas now.
+            # The ring has changed since the read, and the key may have other replicas now. Start again if time is left.
             if self._left_ms() > 1:
                 self.start()
             else:
@@ -204,7 +205,7 @@ class ExpiryOperation:
 
 
 def _as_found(read: ExpiryResult, written: PutResult) -> ExpiryResult:
-    """The result `read`, updated with the value or expiry that the later write found in the key."""
+    """The result of the read, updated with the value or expiry that the following write found in the key."""
     if written.before is not None:  # The bucket has changed to `conflicts=none` since the read.
         return ExpiryResult(written.before.siblings, written.before.collection)
     (found,) = written.outcomes

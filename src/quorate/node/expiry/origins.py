@@ -1,15 +1,15 @@
 """Carries a change of a TTL over to concurrent edits of the value.
 
-APPEND and SET with KEEPTTL replace a value, while a concurrent EXPIRE changes only the value that it has read. A merge
-would drop that change with the old value. So an edit names its *origin*: the put, or the creation of a counter
-(`key_epochs`), at which its expiry began. It also continues the count of changes in its `kind`. A merge then gives it
-the latest expiry that either record has for that origin. A value that was written after an expiry had passed does not
-get it.
+An *edit* (APPEND, or SET with KEEPTTL) replaces a value, while a concurrent EXPIRE changes only the value that it has
+read. A merge would drop that TTL change with the old value. So an edit names its *origin*: the put, or the creation of
+a counter (`key_epochs`), at which its TTL began. The edit also inherits the count of TTL changes in `Sibling.kind`. A
+merge then gives the edit the latest expiry that either record has for that origin, unless the edit was written after
+that expiry had passed.
 
-A third write may replace the changed value before it meets the edit. The change may still have reached the edit on
-another replica, and the next change must beat it, although its count is unknown. So an edit has a `Stamp`, whose
-*floor* a merge raises if the origin was replaced. From then on, changes of the edit beat changes of earlier values,
-whatever their counts.
+A third write may replace the value with the changed TTL before that value is merged with the edit. The change is then
+lost on this replica, but may have reached the edit on another. The next change must beat it without knowing its count.
+So an edit has a `Stamp`, with a time called its *floor*. A merge raises the floor if the origin was replaced. From then
+on, TTL changes of the edit beat those of earlier values, whatever their counts.
 
 Replicas converge, because a merge only raises a stamp, and with equal stamps only raises the expiry (`_rank`).
 
@@ -40,22 +40,25 @@ from quorate.node.crdt.elements import EXPIRY, elements_of, expiry_elements, lat
 from quorate.storage.element_types import Expiry
 
 Origin = tuple[int, ...]
-"""The actor and last counter of a put, or 0 and the HLC time at which a key epoch began."""
+"""Identifies where a TTL began: (actor, last reserved counter) for a put, or (0, HLC time) for the creation of a
+counter."""
 
 _CHANGES_MAX: Final = KIND_MAX // EXPIRY_CHANGED - 1
 _PER_MS: Final = 1_024
-"""A counter does not count the changes of its TTL. Their time serves as the count, at this many per ms."""
+"""A counter keeps no count of its TTL changes. The time of a change serves as the count, in this many steps per
+millisecond."""
 _NEVER_MS: Final = 1 << 43
-"""Stands for "never expires" in `next_change`. Later expiries count as one millisecond before it."""
+"""Stands for "never expires" in `next_change`. Real expiries are capped just below it."""
 
 
 class Stamp(NamedTuple):
-    """Orders the changes of an edit's expiry. Both fields are HLC times of values, not of changes."""
+    """Orders the TTL changes of an edit. Both fields are the HLC times at which values were written, not the times at
+    which their TTLs changed."""
 
     changed_on: int = 0
     """The time of the latest edit whose expiry was changed; 0: none."""
     floor: int = 0
-    """Changes to values older than this time may have been dropped; 0: none was."""
+    """TTL changes of values older than this HLC time may have been lost in a merge; 0: none was lost."""
 
     def changed(self, time: int) -> Stamp:
         """The stamp after a change of the expiry of the edit that was written at `time`."""
@@ -84,21 +87,23 @@ def stamp_of(value: Sibling) -> Stamp | None:
 
 
 def stamp_to_write(value: Sibling) -> Stamp | None:
-    """The stamp of an edit, or None for another value. Without a stored one, assume that changes were dropped."""
+    """The stamp of `value`, or None if it is not an edit. An edit that stores no stamp gets one that assumes that
+    earlier TTL changes were lost."""
     return stamp_of(value) or (Stamp(0, value.time) if value.origin else None)
 
 
 def may_get_earlier_change(value: Sibling) -> bool:
-    """True if another replica may hold a change that was dropped here, and that beats the expiry of `value`."""
+    """True if another replica may hold a TTL change that this one has lost, and that would override the expiry of
+    `value`."""
     stamp = stamp_to_write(value)
     return stamp is not None and stamp.changed_on < stamp.floor
 
 
 def next_change(origin: Origin, changes: int, now_ms: int, expiry_ms: int) -> int:
-    """The count of changes after one more, to `expiry_ms` (0: never).
+    """The new count of TTL changes, after the expiry is set to `expiry_ms` (0: never).
 
     The count jumps to at least the new expiry. So if both sides of a partition extend a TTL, the later expiry wins,
-    however often the other side has changed it.
+    however often the other side has changed it. A counter uses the current time instead.
     """
     counts_by_time = bool(origin) and not origin[0]
     ends_ms = min(expiry_ms, _NEVER_MS - 1) if expiry_ms else _NEVER_MS
@@ -138,7 +143,8 @@ def _with_latest(value: Sibling, versions: list[Version], left: Record, right: R
     floor = min(max(floors, default=0), value.time)
     rivals = [present, *[one for one in related if one.own and _applies(one, present)]]
     latest = max(rivals, key=lambda one: _rank(one, min(_changed_on(one, value), floor)))
-    # Note the latest change of all rivals, so that a higher floor cannot bring back what one of them had replaced.
+    # Store the highest `changed_on` of all candidates. Otherwise raising the floor later could restore an expiry that
+    # one of them had replaced.
     if floors and (stamp := Stamp(max([_changed_on(one, value) for one in rivals]), floor)) != present.stamp:
         value = value.with_origin(present.origin, stamp)
     if latest is present:
@@ -147,7 +153,7 @@ def _with_latest(value: Sibling, versions: list[Version], left: Record, right: R
 
 
 def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
-    """True if `record` has replaced all values of this origin, and has writes that `other` has not seen."""
+    """True if `record` has replaced all values of `origin`, and has writes that `other` has not seen."""
     if descends(other.clock, record.clock) or any(one.origin == origin for one in versions_in(record)):
         return False
     actor, began = origin[0], origin[-1]
@@ -162,21 +168,24 @@ def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
 
 
 def _applies(version: Version, to: Version) -> bool:
-    """True if `version` can override `to`. It cannot if one of their values was written after the other had expired."""
+    """True if the expiry in `version` can override the one in `to`. It cannot if either value was written after the
+    other had expired."""
     apart = 0 < version.expiry_ms <= to.written_ms or 0 < to.expiry_ms <= version.written_ms
     return version.dot == to.dot or not apart
 
 
 def _changed_on(version: Version, value: Sibling) -> int:
-    """The `Stamp.changed_on` of `version`, as `value` would store it.
+    """The `Stamp.changed_on` of `version`, adjusted for use in the stamp of `value`.
 
-    A concurrent edit may be later than `value`, and still have been dropped. So its change counts as one to an earlier
-    value, unless it was made after the floor was set.
+    `version` may belong to a concurrent edit that is later than `value`, but was dropped. Its TTL change must not
+    outrank those of `value`, so its time is capped below that of `value`, unless the change was made after its floor
+    was set.
     """
     changed_on, floor = version.stamp or Stamp()
     return changed_on if version.dot == value.dot or 0 < floor <= changed_on else min(changed_on, value.time - 1)
 
 
 def _rank(version: Version, changed_on: int) -> tuple[int, ...]:
-    """Orders the expiries of one origin. On a tie the bucket's TTL wins, as it began after the key's had passed."""
+    """The sort key for the expiries of one origin; the highest wins. On a tie, the bucket's TTL beats the key's own,
+    because it began to apply only after the key's own had passed."""
     return changed_on, version.changes, not version.own, not version.expiry_ms, version.expiry_ms

@@ -38,7 +38,8 @@ def _is_permanent(value: Sibling) -> bool:
 
 
 def kind_of(expiry_ms: int, own: bool) -> int:
-    """The `Sibling.kind` of a new value. `own`: a client has set its expiry, rather than the bucket's TTL."""
+    """The `Sibling.kind` of a new value. `own` is True if a client has set its expiry, and False if the bucket's TTL
+    applies."""
     if own:
         return VALUE if expiry_ms else EXPIRY_CHANGED
     return BY_BUCKET
@@ -51,7 +52,9 @@ def as_blind(kind: int) -> int:
 
 def with_own_expiry(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
     """`sibling` with an expiry that a client has set. In a merge, this copy wins over the old one."""
-    if expiry_ms:  # The record may be purged some time after its expiry, so backdate only as far as a slow clock needs.
+    # Limit how far in the past an expiry can lie, because the delay before a record is purged counts from its expiry.
+    # The limit is still in the past for the slowest clock.
+    if expiry_ms:
         expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
     changes = sibling.kind // EXPIRY_CHANGED
     if stamp := stamp_to_write(sibling):

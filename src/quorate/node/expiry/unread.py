@@ -1,9 +1,12 @@
-"""Keeps a put with a context from replacing expired values that its reader was not shown.
+"""Keeps a put with a context from replacing expired values that its client has not read.
 
-Another region, or the other side of a partition, may have extended their TTL. For strings, the context names their
-actors (`Context.unread`), and the put lowers its clock below them. That cannot work for elements, whose actors have
-also written live elements. So `Context.since` says when the key's current life, or *key epoch*, began. The put keeps
-everything older, and separates it with a *boundary* element (`key_epochs`).
+Another region, or the other side of a partition, may have extended their TTL.
+
+- For strings, the context names their actors (`Context.unread`), and the put lowers its clock so that it does not cover
+  them.
+- That cannot work for the *elements* of a counter or collection, whose actors have also written live elements. So
+  `Context.since` says when the key's current life, or *key epoch*, began. The put keeps everything older, and separates
+  it from the new value with a *boundary* element (`key_epochs`).
 """
 
 from __future__ import annotations
@@ -44,7 +47,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         context, end = _showing(context, read), max([one.time for one in unread]) + 1
         is_last = all(one.counter == record.clock[one.actor] for one in unread)
         if not is_last and all(one.time >= end or one.kind == TOMBSTONE for one in read):
-            # The string's actor has written elements since, so lowering the clock would not work.
+            # The actor of an expired string has written elements since, so lowering the clock would not work. Use
+            # `since` instead.
             return replace(context, time=max(context.time, end), since=end)
         return replace(context, unread=tuple([one.actor for one in unread]))
     found = key_epoch_of(record, now_ms)
@@ -60,7 +64,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
 
 
 def _showing(context: Context, read: list[Sibling]) -> Context:
-    """`context` for a reader of only the siblings `read`. It omits the others' `ended` ids, which could hide them."""
+    """`context`, for a client that has read only the siblings `read`. It omits the ids of replaced puts (`ended`) that
+    only the other siblings list, because passing those ids on could hide those siblings."""
     return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
 
 
@@ -69,7 +74,8 @@ def strings_before(record: Record, since: int) -> list[Sibling]:
 
 
 def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: Rules) -> Context:
-    """`seen`, with only the `unread` values that fit beside the new one. Raises `CallerError` if more must stay."""
+    """`seen`, with `unread` reduced to the expired values that fit beside a new value of `new_bytes`. Raises
+    `CallerError` if too many must stay."""
     unread = [
         one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
     ]
@@ -79,8 +85,11 @@ def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int
 
 
 def context_after_put(record: Record, seen: VersionVector, own: Sibling | None, name: int, since: int) -> Context:
-    """The context after a put whose own context had `since`. It covers the expired values together with their boundary,
-    because they would revive if a put removed only the boundary."""
+    """The context to return from a put whose client passed a context with `since`.
+
+    Its clock covers the expired values as well as their boundary. If it covered only the boundary, the next put would
+    remove that alone, and the expired values would reappear.
+    """
     if not since:
         return put_context(record, seen, own, name)
     unread = [one for one in strings_before(record, since) if one.counter <= seen.get(one.actor, 0)]
@@ -100,9 +109,10 @@ def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector
 
 
 def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules: Rules) -> list[Element]:
-    """The `expired` elements that must stay, with the boundaries between their key epochs. Raises `CallerError`.
+    """The `expired` elements that a put keeps, with the boundaries between their key epochs. Raises `CallerError` if
+    too many must stay.
 
-    Puts must drop old epochs themselves: writes of elements do so only when they find the key expired.
+    A put must drop old epochs itself, because writes of elements drop them only when they find the key expired.
     """
     times = sorted([element.time for element in expired])
     after = {
@@ -134,7 +144,8 @@ def with_unread(
         [element for element in _key_epochs_kept(old, expired, now_ms, rules) if element not in standing]
     )
     if expired or strings:
-        # Keep their expiry too, or a writer that does not know it would revive them.
+        # Keep the expired values' `EXPIRY` elements too. Without them, a writer that has not seen that TTL would revive
+        # the values.
         elements += tuple(
             [
                 element
@@ -142,7 +153,8 @@ def with_unread(
                 if element.time < since and element not in standing
             ]
         )
-        # Drop the replaced epoch's expiry. Beside any elements, even expired ones, it would apply to the new value.
+        # Drop the TTL elements of the epoch that the put replaces. While the record has any elements, even expired
+        # ones, that TTL would apply to the new value.
         others = (
             new.elements
             if has_names(new.elements)

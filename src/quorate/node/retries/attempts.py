@@ -1,11 +1,12 @@
 """Makes several attempts at one write count as one.
 
-A retry through another coordinator, or a `node.plain.second_round`, stores the same write under another dot, so version
-vectors take it for a concurrent one. Attempts therefore share an operation id. A write that replaces one attempt *ends*
-the operation: it lists the id in `Sibling.ended`, and readers ignore the other attempts (`representatives`).
+A retry through another coordinator stores the same write under another dot. So does a *second round*, in which a put is
+sent again to replace values that it had missed (`node.plain.second_round`). Version vectors would treat these
+*attempts* as concurrent writes, so they share an operation id. A write that replaces one attempt *ends* the operation:
+it lists the id in `Sibling.ended`, and readers ignore the other attempts (`representatives`).
 
-That list is short. Besides clients' ids it holds *names*: 40-bit hashes of a dot or of an id, for puts that were merely
-read. Names are dropped first.
+That list is short. Besides clients' ids it holds *names*: 40-bit hashes of a dot or of an id. A write lists the names
+of the puts that its client has read, in case they get another attempt. A full list drops names first.
 """
 
 from __future__ import annotations
@@ -50,8 +51,9 @@ def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
 def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
     """The newest entries of `ended` that fit into a sibling's list, without duplicates.
 
-    Clients' ids have priority over names, because a retry can arrive much later than a second round. If the list has
-    the time of a retry, all clients' ids stay, and the latest time comes last (`retention`).
+    Clients' ids have priority over names, because a retry can arrive much later than a second round. An entry can also
+    be the time of a retry (`retention`). A list with such a time may grow longer to keep all clients' ids, and ends
+    with the latest time.
     """
     entries = dict.fromkeys(ended)
     entries.pop(LOSER, None)
@@ -68,7 +70,7 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def with_needed_retries(sibling: Sibling, now_ms: int, rules: Rules) -> Sibling:
-    """A new `sibling`, without the ids of retries whose attempts must all have arrived by now."""
+    """`sibling`, without the `ended` ids of old retries that can no longer be in flight (`retention`)."""
     if not is_long(sibling.ended):
         return sibling
     return replace(sibling, ended=latest_of(still_needed(sibling.ended, now_ms, rules)))
@@ -88,7 +90,7 @@ def _short_list(once: tuple[int, ...]) -> tuple[int, ...]:
 def name_of_put(sibling: Sibling) -> int:
     """The operation id of a value, or if it has none, a name derived from its dot.
 
-    A second round continues under this id. So a command that takes the value and ends the id also hides that round.
+    The put's second round uses the same id. So a command such as GETDEL that ends this id also hides that round.
     """
     return sibling.operation or name_of_dot(sibling.actor, sibling.counter)
 
@@ -99,21 +101,25 @@ def name_of_dot(actor: Actor, counter: int) -> int:
 
 
 def name_of_operation(operation: int) -> int:
-    """A name that ends all attempts at `operation` as its id does, but cannot push clients' ids out of a full list."""
+    """The name (hash) of `operation`. Listing it ends the operation just as the id does, but never pushes clients' ids
+    out of a full list."""
     return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
 
 
 def as_listed(names: list[int]) -> list[int]:
-    """`names`, with each dot's name hashed again as an operation's name, for which even a full list has room."""
+    """`names`, with each name of a dot converted by `name_of_operation`. Even a full `ended` list reserves room for
+    names of that form."""
     return [name_of_operation(one) if one >> _NAME_BITS == _DOT_PREFIX else one for one in names]
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
-    """The names of the `siblings` that may still get another attempt. A write based on them must end these."""
+    """The names of the `siblings` whose puts may still get another attempt. A write that has read them must end
+    them."""
     names = []
     for one in siblings:
         if one.operation and not is_derived(one.operation):
-            names.append(name_of_operation(one.operation))  # A partition can delay a retry for any time.
+            # List a put with a client's id at any age, because a partition can delay its retry indefinitely.
+            names.append(name_of_operation(one.operation))
         elif not _is_recent(one.time, now_ms):
             continue
         elif is_derived(one.operation):
@@ -124,9 +130,11 @@ def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool)
 
 
 def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
-    """`seen`, extended to end the puts that its client has read, if they may still get another attempt."""
+    """`seen`, with names added to `ended` for the puts that its client has read and that may still get another
+    attempt."""
     siblings, known = ([], {}) if record is None else (record.siblings, record.clock)
-    # Without these, a missing value was replaced by a write with a context, which has already ended it.
+    # Could a value that the client read have gone without being ended? Not if only writes with a context can have
+    # replaced it, because those end what they replace.
     may_have_lost = last_write_wins or any(one.kind & BLIND or one.kind == TOMBSTONE for one in siblings)
     names: list[int] = []
     lacks_one = False
@@ -163,10 +171,12 @@ def names_operation(name: int) -> bool:
 
 
 def representatives(siblings: list[Sibling]) -> list[Sibling]:
-    """For each sibling, the one that readers see in its place. Usually that is the sibling itself.
+    """For each sibling, its *representative*: the one that readers see in its place. Usually that is the sibling
+    itself.
 
-    Among attempts at one write, it is the one with the highest `expiry_rank`, then the highest dot. For an ended
-    operation, it is the sibling that has ended it. For a loser, it is the winner.
+    - Among attempts at one write, it is the one with the highest `expiry_rank`, then the highest dot.
+    - For an ended operation, it is the sibling that has ended it.
+    - For a sibling that has lost under last-write-wins, it is the winner.
 
     Concurrent retries may have ended each other. So later siblings are considered first, and an ended one cannot end
     its own representative. At least one sibling always represents itself.
@@ -220,7 +230,7 @@ def ends_among(ender: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
 
 
 def has_lost(record: Record, operation: int) -> bool:
-    """True if the write `operation` has only lost by timestamp (`node.versions.losers`), and is not ended."""
+    """True if the write `operation` is hidden only because it lost under last-write-wins, and no write has ended it."""
     if not has_loser(record.siblings) or has_operation(record, operation) is None:
         return False
     return not has_ended(record, operation) and all(

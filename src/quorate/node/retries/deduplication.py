@@ -1,8 +1,8 @@
-"""Keeps a replaced put from returning through a late attempt, after the key's list has dropped its id.
+"""Keeps a late retry from restoring a replaced put, after the record has forgotten the put's id.
 
-A retry or a second round can wait on one side of a partition, while the other side replaces the first attempt. That
-write *ends* the put: it lists the put's id, or a hash of it called its *name*, in `Sibling.ended`, which hides other
-attempts. But later writes push it out of that list.
+A later *attempt* at a put (a retry, or a `node.plain.second_round`) can wait on one side of a partition, while the
+other side replaces the first attempt. The replacing write *ends* the put: it lists the put's id, or a hash of it called
+its *name*, in `Sibling.ended`, which hides other attempts. But that list is short, and later writes push the id out.
 
 So each node that stores such a write also stores *deduplication entries*, outside the record (`deduplication_store`).
 If a later attempt appears beside a full list, the nodes are asked for entries about it (`late_attempts`). Its name then
@@ -63,7 +63,7 @@ def siblings_in(body: bytes) -> list[Sibling]:
 def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     """The deduplication entries for the operations that `new` lists as ended, and `old` did not.
 
-    A name has only 40 bits, too few for all writes to a busy key. So the full id is used if `old` has it.
+    An entry uses the full id if `old` has it, because 40-bit names would collide among all the writes to a busy key.
     """
     before = old or _NOTHING
     changed = [one for one in new.siblings if one.ended and one not in before.siblings]
@@ -85,7 +85,8 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
 
 
 def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
-    """The puts that `write` has read and replaced, if they are too many for its list."""
+    """The ids of the puts that `write` has read and replaced, if they are too many for its `ended` list. Otherwise
+    empty."""
     is_blind = write.kind != TOMBSTONE and write.kind & BLIND and not write.origin
     is_next = writes_after(new.clock, old.clock) == 1 and not covers(old.clock, write.actor, write.counter)
     if is_blind or not is_next or not may_have_dropped(write.ended):
@@ -96,7 +97,8 @@ def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
 
 
 def attempts_in_doubt(record: Record) -> list[Sibling]:
-    """The retries and second rounds in `record` that another sibling's full list may once have ended."""
+    """The later attempts in `record` that may already have been replaced: another sibling's `ended` list is full, and
+    may have dropped their ids."""
     siblings = record.siblings
     if len(siblings) < 2:
         return []
@@ -105,15 +107,15 @@ def attempts_in_doubt(record: Record) -> list[Sibling]:
     unlisted = [one for one in later if not has_ended(record, one.operation)]
     if len(unlisted) == len(later):
         return later
-    # The list of a sibling that lost under last-write-wins hides nothing.
+    # An attempt stays visible if only a sibling that lost under last-write-wins lists it, so it is still in doubt.
     shown = {one.operation for one in representatives(siblings)}
     return [one for one in later if one in unlisted or one.operation in shown]
 
 
 def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> bool:
-    """True if the list `ended` has gained enough entries since `earlier` to push out a name from that time.
+    """True if the list `ended` has grown so much since its state `earlier` that it may have dropped a name added since.
 
-    Merged lists are only roughly in order, so filling half of the room for names counts as enough.
+    A merge can reorder entries, so to be safe this counts from half of the list's room for names.
     """
     if not may_have_dropped(ended):
         return False
@@ -122,14 +124,16 @@ def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> 
 
 
 def covered(entries: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
-    """The entries whose writes `clock` covers. Any other entry would hide a value with nothing to take its place."""
+    """The entries whose replacing writes `clock` covers. Applying any other entry would hide a value before its
+    replacement has arrived."""
     return [one for one in entries if covers(clock, one[1], one[2])]
 
 
 def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) -> Record:
     """`record`, with the names of ended attempts put back into its full lists. The same object if nothing changes.
 
-    It is unknown which sibling descends from the write that ended an attempt, so every candidate gets the name.
+    The record does not show which sibling descends from the write that ended an attempt. So every sibling that has a
+    full list, and is not older than that write, gets the name.
     """
     ended_at: dict[int, int] = {}
     for attempt in attempts_in_doubt(record):
@@ -143,7 +147,7 @@ def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) 
     restored = Record(record.clock, siblings, record.elements)
     if not last_write_wins:
         return restored
-    # Repeat, because the winner may have changed.
+    # Hiding an attempt may change which sibling wins under last-write-wins, so check the result again.
     return with_names_restored(resolve_last_write_wins(restored, True), look_up, True)
 
 

@@ -24,7 +24,8 @@ from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import opened, sealed
 
 ENTRY_ROWS: Final = b"\xffe"
-"""The prefix of an entry's row, before the key's hash and the operation. Backups keep rows with this first byte."""
+"""The prefix of an entry's row. The key's hash and the operation id follow. Backups include the META rows that begin
+with this prefix's first byte."""
 IN_DOUBT: Final = b"attempts_in_doubt "
 """The prefix of a row that lists a storage key as having in-doubt attempts."""
 
@@ -37,7 +38,7 @@ def _row(key: bytes, operation: int) -> bytes:
 
 
 def entries_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:
-    """The undamaged entries for `operation`, under its id or the id's hash. `read` returns a META row."""
+    """The undamaged entries for `operation`, stored under the id or its hash. `read` looks up one META row."""
     found: list[DeduplicationEntry] = []
     for entry in (operation, name_of_operation(operation)):
         if document := opened(read(_row(key, entry)) or b""):
@@ -56,7 +57,8 @@ class DeduplicationStore:
         """Called when a key is added to `keys_in_doubt`."""
 
     def note(self, key: bytes, old: Record | None, new: Record, is_hint: bool = False) -> None:
-        """Queue the entries that follow from storing `new` in place of `old`. Call it before the record is written."""
+        """Queue an entry for each write that `new` lists as replaced and `old` did not. Call this before writing `new`,
+        so that both go into one batch."""
         if old is not None and old.siblings == new.siblings:
             return
         self._queue(key, new_entries(old, new))
@@ -77,7 +79,7 @@ class DeduplicationStore:
         return entries_in(self._commits.get_meta, key, operation)
 
     def applied(self, key: bytes, record: Record, last_write_wins: bool) -> Record:
-        """`record`, changed so that it hides the attempts for which this node has an entry."""
+        """`record`, changed to hide the retries that this node's entries show to be replaced."""
         if len(record.siblings) < 2:
             return record
         return with_names_restored(record, partial(self.of, key), last_write_wins)
@@ -95,7 +97,8 @@ class DeduplicationStore:
         return next(iter(self._engine.scan(Space.META, ENTRY_ROWS, prefix_end(ENTRY_ROWS))), None) is None
 
     def remove_older(self, time: int, start: bytes, limit: int) -> bytes:
-        """Remove the entries older than the HLC `time` among `limit` rows. Returns the next `start`, or b""."""
+        """Scan `limit` rows from `start`, and remove the entries older than the HLC `time`. Returns the next `start`,
+        or b"" at the end."""
         self._commits.flush()
         rows = list(islice(self._engine.scan(Space.META, start, prefix_end(ENTRY_ROWS)), limit))
         for row, stored in rows:

@@ -1,7 +1,8 @@
 """Stops a retry or a `node.plain.second_round` from overwriting the writes that have replaced its first attempt.
 
-A replica can judge that for its own record (`repeats`), but not for a fallback's hint, or for what other nodes report
-before a second round. In those cases the coordinator asks all members whether it was replaced (`deduplication`).
+A replica can detect that case in its own record (`repeats`). A fallback cannot, because it holds only hints. Nor can a
+coordinator, for the versions that other nodes report before a second round. Both therefore ask all members whether the
+first attempt was replaced (`deduplication`).
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ _INTERRUPTED: Final = "an earlier attempt may have been done, and the search for
 def question_before(
     node: NodeContext, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
 ) -> Question | None:
-    """What to ask the members before `request`, or before its second round after `first`. None if there is no need."""
+    """The question to ask the members before writing `request`, or None if there is no need. For a second round,
+    `first` is the put's first round."""
     if first is None and (placement.coordinates or not is_repeat(request)):
         return None
     storage = node.storage
@@ -44,7 +46,7 @@ def question_before(
             else storage.hints.held(placement.write_replicas, key)[0]
         )
     except StorageError:
-        return None  # The put will fail with the same error.
+        return None  # No need to ask: the put will read the same record, and fail with this error.
     here = context_of(held)
     if first is None:
         is_open = may_have_dropped(here.ended) and not shows(held, request.operation)

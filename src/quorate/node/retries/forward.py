@@ -14,7 +14,8 @@ from quorate.node.requests import FIRST_ATTEMPT, ForwardPut
 
 
 class RetryingForward(ForwardOperation):
-    """If the put has an operation id and its target is slow, tries the next replica, and finally this node."""
+    """Forwards a put to a replica. If that replica is slow and the put has an operation id, tries the next replica, and
+    finally coordinates the put on this node."""
 
     def __init__(self, node: NodeContext, put: Put, replicas: list[int]) -> None:
         super().__init__(node.parts, put, replicas, put.bucket.strict or put.request.strict)

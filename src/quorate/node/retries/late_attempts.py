@@ -47,13 +47,13 @@ _COLLECT_INTERVAL_MS: Final = EXPIRED_KEPT_MS // 2
 
 
 class Question(NamedTuple):
-    """Asks whether a write that `clock` covers has replaced one of the writes with the ids `operations`."""
+    """Asks whether any of the writes with the ids `operations` was replaced by a write that `clock` covers."""
 
     key: bytes
     clock: VersionVector
     operations: list[int]
     dots: tuple[Dot, ...] = ()
-    """The dots of the record's siblings. Answers are cached until these change, and not at all if this is empty."""
+    """The dots of the record's siblings. Answers are cached until the dots change. If empty, answers are not cached."""
 
 
 def question_about(key: bytes, record: Record) -> Question:
@@ -104,8 +104,11 @@ class LateAttempts:
         self._stopped = True
 
     def must_ask(self, key: bytes, record: Record) -> bool:
-        """True if a request must `ask` before it uses `record`. A `node.plain.second_round` counts only after a loss of
-        contact: busy keys have them all the time, and nothing else can delay one."""
+        """True if a request must call `ask` before it uses `record`, because a sibling may be a replaced attempt.
+
+        A put's second round (`node.plain.second_round`) counts only after a loss of contact with a member. Nothing else
+        can delay one, and busy keys have them all the time.
+        """
         attempts = attempts_in_doubt(record)
         if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_apart()):
             return False
@@ -134,7 +137,8 @@ class LateAttempts:
         return answered.issuperset(self._view.other_numbers)
 
     async def settled(self, key: bytes, record: Record) -> tuple[Record, bool]:
-        """Return `record` with replaced attempts hidden, and whether that is final. Raises `StorageError`."""
+        """Ask the members about `record`. Returns it with its replaced attempts hidden, and True if no further answer
+        can change that. Raises `StorageError`."""
         question = question_about(key, record)
         if not question.operations:
             return record, True
@@ -147,7 +151,8 @@ class LateAttempts:
 
     def _members_that_answered(self, question: Question) -> set[int]:
         last = self._answered.get(question.key)
-        if last is None or self._read_only_mode.broken:  # A failed disk has not stored their entries.
+        # After a disk failure, the entries that members sent may not be stored, so ask them again.
+        if last is None or self._read_only_mode.broken:
             return set()
         return last[1] if (last[0].dots, last[0].operations) == (question.dots, question.operations) else set()
 
@@ -180,7 +185,9 @@ class LateAttempts:
     async def _settle_all(self) -> None:
         missing, idle = self._missing(), 0
         while (self._has_new_keys or self._lacks_answers) and self._may_write():
-            await pause(self._ports, _PASS_INTERVAL_MS)  # The next write to a busy key usually removes the attempt.
+            # Wait first: on a busy key, the next write usually removes the attempt, and then no member needs to be
+            # asked.
+            await pause(self._ports, _PASS_INTERVAL_MS)
             idle += 1
             if self._has_new_keys or not missing or missing != self._missing() or idle > _IDLE_PASSES:
                 self._has_new_keys, missing, idle = False, self._missing(), 0
@@ -203,7 +210,8 @@ class LateAttempts:
         self._lacks_answers = lacks_answers
 
     async def _settle(self, key: bytes) -> bool:
-        """Ask about the stored record of `key`. False if answers are missing. Raises `StorageError`."""
+        """Ask the members about the stored record of `key`, and hide its replaced attempts. Returns False if some have
+        not answered. Raises `StorageError`."""
         storage, view, version = self._storage, self._view, self._view.version
         record = storage.records.previous(key)[0]
         if record is None or view.bucket_of(key).serialised:

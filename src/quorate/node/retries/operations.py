@@ -23,15 +23,15 @@ ENDED: Final = (
 FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
 
 AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
-"""The `age_ms` given to retries from release 2's client, which sends no age. It is above all real ages.
+"""The `age_ms` given to retries from the client of release 2, which sends no age. It exceeds all real ages.
 
-They count as recent. That release's importer flags every row as a retry, and with an unknown age it could never replace
-a key that was written twice before the node started.
+Such retries are treated as recent. The importer of release 2 flags every row as a retry. If their age counted as
+unknown, it could never replace a key that was written twice before the node started.
 """
 
 
 def age_of(request: PutRequest) -> float:
-    """The greatest possible age of the first attempt at the retry `request`, in milliseconds."""
+    """The longest time that can have passed since the client first sent the retried `request`, in milliseconds."""
     if request.age_ms >= AGE_ASSUMED:
         return REQUEST_TIMEOUT_MAX_MS
     return inf if request.age_ms == AGE_UNKNOWN else request.age_ms
@@ -55,5 +55,6 @@ def done_before(record: Record, request: PutRequest) -> Sibling | None:
 
 
 def stands_alone(done: Sibling, record: Record) -> bool:
-    """True if `done` is the record's only current sibling, so that its retry has nothing more to replace."""
+    """True if the sibling `done` is the record's only current one, so that a retry of its put has nothing more to
+    replace."""
     return len(record.siblings) == 1 or (len(without_losers(record.siblings)) == 1 and not is_loser(done))

@@ -37,7 +37,8 @@ GENERATION_ENTRIES_MAX: Final = 32_768
 _hash: Final = xxh3_64_intdigest
 _DELETE: Final = 1
 _UNLISTED: Final = 2
-"""`_DELETE` and `_UNLISTED` stand in for a value's digest: of a delete, and of a write that a register has dropped."""
+"""Two values that take the place of a value's digest. `_DELETE` marks a delete, and `_UNLISTED` a write whose id a
+register no longer lists."""
 
 
 class RecentOperations:
@@ -48,13 +49,15 @@ class RecentOperations:
         self._skew_ms = skew_ms
         self._grace_ms = grace_ms
         self._ids: dict[int, int] = {}
-        """Maps hash(key, operation id) to the value's digest, negated if consensus may not have accepted it."""
+        """Maps hash(key, operation id) to the digest of the written value. The digest is negated for a register's
+        write, which consensus may not have accepted."""
         self._older_ids: dict[int, int] = {}
         self._gaps: dict[int, float] = {}
-        """Maps a key's hash to when a merge last covered a write that this node never stored, and has no id for."""
+        """Maps a key's hash to the time of its last *gap*: a merge that covered a write which this node never stored,
+        so that its id is unknown here."""
         self._older_gaps: dict[int, float] = {}
         self._began_ms = clock.monotonic_ms()
-        """The time when the new table was started."""
+        """The monotonic time at which the newer tables, `_ids` and `_gaps`, were started."""
         self._complete_since_ms = -inf if store_is_empty else self._began_ms
 
     def note(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
@@ -76,13 +79,15 @@ class RecentOperations:
                 self.note(key, operation, sibling.value, sibling.kind == TOMBSTONE)
 
     def note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
-        """Remember the ids in `theirs`, and whether its merge into a record with the clock `known` skips any writes."""
+        """Remember the ids in `theirs`, which is merged into a record with the clock `known`. Also note if `theirs`
+        covers overwritten writes whose ids this node will never see."""
         self.note_siblings(key, theirs)
         if _hides_writes(theirs, known):
             self._note_gap(key)
 
     def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
-        """Remember the ids of a register that lists `operations`. The register's previous state listed `listed`."""
+        """Remember the ids in a register's new state. `operations` is its new list of ids, and `listed` its previous
+        one."""
         if len(operations) == REGISTER_OPERATIONS_MAX:
             if operations[0] in listed:
                 self.note_unlisted(key, listed[: listed.index(operations[0])])
@@ -119,8 +124,12 @@ class RecentOperations:
         return found < 0 and -found == _digest(request.value, request.delete)
 
     def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
-        """True if this node has stored a write with the id and value of `request`, which has been replaced since. False
-        for a flagged retry whose id the record lists, because the record alone decides that case."""
+        """True if this node has stored a write with the id and value of `request`, and that write has been replaced
+        since.
+
+        Returns False if `request` is flagged as a retry and `record` lists its id, because the record alone decides
+        that case.
+        """
         found = self._value_digest(key, request.operation)
         if found <= 0 or found != _digest(request.value, request.delete):
             return False
@@ -129,9 +138,11 @@ class RecentOperations:
         return not shows(record, request.operation)
 
     def cannot_compare(self, key: bytes, record: Record | None, listed: tuple[int, ...], request: PutRequest) -> bool:
-        """True if `request` reuses the id of a replaced write, is not flagged as a retry, and may have the same value.
+        """True if `request` reuses the id of a replaced write, and this node cannot rule out that the values were
+        equal.
 
-        It is then either a retry that was done, or another write that must be refused. `listed` holds a register's ids.
+        Only requests that are not flagged as retries count. Such a request is either a retry that was done, or another
+        write that must be refused. `listed` holds a register's ids.
         """
         operation = request.operation
         if request.repeated or record is None:
@@ -142,12 +153,13 @@ class RecentOperations:
         return abs(self._value_digest(key, operation)) in (0, _UNLISTED, _digest(request.value, request.delete))
 
     def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
-        """True if `record` may have replaced an earlier attempt at the retry `request`, and dropped its id. `waited_ms`
-        is how much of the request's timeout has passed."""
+        """True if an earlier attempt at the retry `request` may have been applied and replaced, although `record` no
+        longer lists its id. `waited_ms` is how much of the request's timeout has passed."""
         if shows(record, request.operation):
             return False
         if self._value_digest(key, request.operation):
-            return True  # The id was stored with another value, or while the bucket had `conflicts=none`.
+            # This node has stored a write with this id: with another value, or while the bucket had `conflicts=none`.
+            return True
         seen = request.context.clock if request.context is not None else {}
         hides = record is not None and _hides_writes(record, seen) and not _names_every_write(record)
         return self._lacks_proof(key, record, request, waited_ms, hides)
@@ -155,7 +167,8 @@ class RecentOperations:
     def register_may_have_forgotten(
         self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
     ) -> bool:
-        """`may_be_forgotten` for a register that lists `operations`. It also checks unflagged requests."""
+        """Like `may_be_forgotten`, for a register that lists the ids `operations`. It also checks requests that are not
+        flagged as retries."""
         if request.operation in operations or shows(record, request.operation):
             return False
         hides = len(operations) == REGISTER_OPERATIONS_MAX
@@ -172,7 +185,8 @@ class RecentOperations:
             return False
         age_ms = age_of(request) + waited_ms
         if self._grace_ms <= request.age_ms < AGE_ASSUMED:
-            return True  # The key may have been deleted since, and its tombstone purged.
+            # The first attempt is so old that the key may have been deleted since, and its tombstone purged.
+            return True
         if not hides_writes:
             return False
         name = _hash(key)

@@ -1,7 +1,7 @@
 """Brings a coordinator's record up to date before a put, by reading the key's other replicas.
 
-That is needed to judge a retry (`repeats`), for a context that lacks some counter totals (`node.crdt.sums`), and for
-one that leaves expired elements (`node.expiry.unread`).
+That is needed if the put is a retry (`repeats`), if its context had no room for all counter totals (`node.crdt.sums`),
+or if it must keep expired members of a collection (`node.expiry.unread`).
 """
 
 from __future__ import annotations
@@ -50,7 +50,8 @@ async def _catch_up(
     clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
     optional = not is_repeat(request) or is_within_call(request)
-    # At the start of a partition, replicas time out. Leave most of the time for writing to fallbacks.
+    # Give the read only part of the timeout. At the start of a partition it times out, and the put still needs time to
+    # write to fallbacks.
     read_ms = max(1, timeout_ms // (4 if optional else 2))
     reads = [_read_near(node, bucket, placement, key, read_ms)]
     if not optional or _lacks_version(node, key, request):
@@ -58,7 +59,8 @@ async def _catch_up(
     found = await together(reads)
     paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
     await together([node.storage.pages.fetched(0, key, body) for body in paged])
-    # After so long, the key may have been deleted and its tombstone purged, so these copies could revive it.
+    # Discard copies that took too long to fetch. The key may have been deleted and its tombstone purged since, and they
+    # would revive it.
     if paged and clock.monotonic_ms() > ends_ms:
         return Failure("unknown", f"{_NOT_LOOKED_UP}: fetching the key's collection took too long")
     try:
@@ -81,7 +83,7 @@ def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:
     try:
         record = node.storage.records.previous(key)[0]
     except StorageError:
-        return False  # The put will fail with the same error.
+        return False  # No need to read more: the put will read the same record, and fail with this error.
     return record is None or not descends(record.clock, context.clock)
 
 
@@ -99,7 +101,8 @@ def _read_near(
         get = node.new_get(bucket, placement, key, r, timeout_ms)
 
         def on_read(result: GetResult | Failure) -> None:
-            # A read of an absent key can also fail with enough answers, if they come from bootstrapping replicas.
+            # Count the answers, since a failure does not prove that any is missing. A read of an absent key also fails
+            # if the answers come from bootstrapping replicas.
             too_few = isinstance(result, Failure) and len(get.answers) < r
             resume(([get.merged] if get.merged else [], list(filter(usable, get.awaited)) if too_few else []))
 

@@ -1,11 +1,11 @@
 """Judges retried puts and deletes in always-writable buckets: they are applied only if no earlier attempt was.
 
-The proofs in `recent_operations` concern this node's record, so the coordinator first reads the other replicas, in
-every region. If it cannot reach enough of them, the outcome is unknown. The exception is a retry within the client call
-that sent the first attempt: every write that it could undo is concurrent with that call.
+`recent_operations` can prove that only for this node's record, so the coordinator first merges the other replicas'
+records, from every region. If it cannot reach enough of them, the outcome is unknown. The exception is a retry within
+the client call that sent the first attempt: every write that it could undo is concurrent with that call.
 
-Collection elements beside an earlier attempt may be newer, and must stay, or older, and must go. That outcome is
-unknown too.
+The outcome is also unknown if the record holds a collection's members beside an earlier attempt. The retry would have
+to keep newer members and remove older ones, and cannot tell them apart.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ def needs_read(node: NodeContext, placement: Placement, key: bytes, request: Put
 
 
 def needs_version(context: Context) -> bool:
-    """True if the coordinator must hold the version that `context` was read from: the put must then keep expired
-    elements (`node.expiry.unread`), or more ids of retries than a token holds (`retention`)."""
+    """True if the coordinator must hold the version that `context` was read from. A put needs that version to keep
+    expired elements (`node.expiry.unread`), or ids of retries that did not fit into the token (`retention`)."""
     return context.since > 0 or is_long(context.ended)
 
 
@@ -101,7 +101,8 @@ def judge(
 def lacks_version(
     node: NodeContext, placement: Placement, key: bytes, record: Record | None, request: PutRequest
 ) -> Failure | None:
-    """The failure for a put that must build on the version that was read, if `record` does not include that version."""
+    """A `Failure` if the put must build on the version that its client read, and `record` lacks that version. Else
+    None."""
     context = request.context
     if context is None or not _must_hold_version(node, placement, key, context):
         return None
@@ -109,7 +110,9 @@ def lacks_version(
         return None
     is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < node.ports.clock.wall_ms()
     if is_old and placement.coordinates and all(map(node.peers.usable, placement.other_read_replicas)):
-        return None  # That version was deleted and its tombstone purged, so a retry would not find it either.
+        # Let the put proceed. The version that was read is old and no replica has it, so it was deleted and purged, and
+        # a retry would not find it either.
+        return None
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
 
 
@@ -118,10 +121,10 @@ def _must_hold_version(node: NodeContext, placement: Placement, key: bytes, cont
 
 
 def _may_miss_a_register(node: NodeContext, placement: Placement, key: bytes, context: Context) -> bool:
-    """True if the bucket may have had `conflicts=none` since the read, and this node's record cannot show it.
+    """True if the bucket may have had `conflicts=none` since `context` was read, and this node cannot check the effect.
 
-    Writes in that mode rewrite counters, so the context's totals would no longer fit. Only a fully bootstrapped replica
-    can detect that (`misses_register_write`).
+    Writes in that mode rewrite counters, so the counter totals in the context would be wrong. Only a fully bootstrapped
+    replica can detect that (`misses_register_write`).
     """
     if not context.marks or PARTIAL in context.marks:
         return False
@@ -139,8 +142,8 @@ def _stands_beside_elements(record: Record, request: PutRequest) -> bool:
 
 
 def _may_win_again(request: PutRequest) -> bool:
-    """True if a write that lost by timestamp may be retried. Until the client's call returns, the winning write can
-    only be older or concurrent."""
+    """True if a write that lost under last-write-wins may be applied again. That is safe until the client's call
+    returns, because the winning write can only be older than the call, or concurrent with it."""
     return request.repeated and is_within_call(request)
 
 

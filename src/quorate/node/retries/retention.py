@@ -1,11 +1,11 @@
-"""Decides how long a key remembers the retried writes that it has replaced (`Sibling.ended`).
+"""Decides how long a key remembers the retried writes that it has replaced (the list `Sibling.ended`).
 
-A node may store a first attempt and then fail. The attempt arrives when that node returns, and only the listed id keeps
-it from reviving a replaced value. One failure under a busy key causes hundreds of retries, more than a short list
-holds.
+A node may store the first attempt at a write and then fail. That attempt reaches the other replicas when the node
+returns, and only its id in the list keeps it from reviving a replaced value. One failure under a busy key causes
+hundreds of retries, more than the list normally holds.
 
-So a retry also lists its time. A list with a time is *long*: it keeps the ids of all retries, until a write finds that
-no node can still deliver an old attempt. If even that list is full, the key refuses further retries.
+So a retry also adds its time to the list. A list with a time is *long*: it keeps the ids of all retries, until a write
+finds that no node can still deliver an old attempt. If even that list is full, the key refuses further retries.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from quorate.dynamo.versions.record import Record
 from quorate.node.versions.write_rules import Rules
 
 SHORT_LIST_MAX: Final = ENDED_MAX + READ_OPERATIONS_MIN
-"""The longest list in a context token, or in a sibling that lists no time of a retry."""
+"""The most entries of an `ended` list in a context token, or in a sibling whose list has no time of a retry."""
 KEY_IS_FULL: Final = (
     f"an earlier attempt may have been done. This one was not: the key already remembers {RETRIES_MAX:,} retries for a "
     "node that is or was out of contact. Read the key, and write it again without a retry"
@@ -26,7 +26,8 @@ _MINUTE_BITS: Final = 26
 _TIME_PREFIX: Final = 0x1E_847B_D5A7
 """The prefix of a list entry that holds a time in Unix minutes. It is too long to match an id by chance."""
 _NOTICED_WITHIN_MINUTES: Final = 2
-"""A node that delays an attempt for this long has been detected as unreachable, even with skewed clocks."""
+"""If a node holds an attempt undelivered for this long, the others have detected it as unreachable. The value allows
+for clock skew."""
 
 
 def time_of_retry(now_ms: int) -> int:
@@ -39,7 +40,7 @@ def is_time(entry: int) -> bool:
 
 
 def is_long(ended: tuple[int, ...]) -> bool:
-    """True if the list has a time and fills a context token, which may then lack some of its ids."""
+    """True if the list has the time of a retry, and is so long that a context token may not hold all its ids."""
     return len(ended) >= SHORT_LIST_MAX and is_time(ended[-1])
 
 
@@ -64,7 +65,8 @@ def is_full(record: Record | None, rules: Rules) -> bool:
 
 
 def still_needed(ended: tuple[int, ...], now_ms: int, rules: Rules) -> tuple[int, ...]:
-    """The entries of a long list that a new write keeps. If the time is dropped, `latest_of` then shortens the list."""
+    """The entries of the long list `ended` that a new write keeps. The time is dropped once no old attempt can arrive,
+    which lets `attempts.latest_of` shorten the list."""
     if _may_be_held_back(rules):
         return ended
     times = [entry for entry in ended if is_time(entry)]
@@ -75,5 +77,5 @@ def still_needed(ended: tuple[int, ...], now_ms: int, rules: Rules) -> tuple[int
 
 
 def _may_be_held_back(rules: Rules) -> bool:
-    """True if any member is unreachable: as a fallback, it may hold an attempt."""
+    """True if any member is unreachable. Even one that is not a replica may hold an attempt as a hint."""
     return rules.apart_since_ms > 0 or rules.misses_member

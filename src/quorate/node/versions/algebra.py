@@ -1,10 +1,11 @@
 """Merges and updates the records of a full node, by extending `dynamo.versions.dotted_version_vectors`.
 
-- The elements of collections merge beside the siblings (`node.crdt.merge`).
-- Retries of one write count as one. A write that replaces it *ends* them by listing its id (`node.retries.attempts`).
+- The members of collections (*elements*) merge beside the siblings (`node.crdt.merge`).
+- Several *attempts* at one write, such as retries, count as one. A write that replaces one of them *ends* them all, by
+  listing their operation id in `Sibling.ended` (`node.retries.attempts`).
 - A string's expiry can change without a new version, and the later change wins. So a change never brings back an
-  overwritten value. `node.expiry.origins` passes changes on to edits of the value; only for those does the order of
-  merges matter.
+  overwritten value. `node.expiry.origins` passes changes on to *edits* of the value, such as APPEND; only for those
+  does the order of merges matter.
 
 A record's latest sibling is at least as late as every write that its clock covers. So `resolve_last_write_wins` after
 `sync` is still commutative, associative and idempotent, except beside late attempts, where it only converges.
@@ -82,9 +83,10 @@ def _any_origin(siblings: list[Sibling]) -> bool:
 
 
 def _one_of(sibling: Sibling, twin: Sibling) -> Sibling:
-    """Choose between two copies of one write: the later change of its expiry wins, then the longer life.
+    """Choose between two copies of one write. The copy with the later TTL change wins, then the one that expires later.
 
-    A flag from `losers` on either copy stays. The other fields only break ties, so that all replicas agree.
+    If either copy is flagged as having lost under last-write-wins (`losers`), so is the result. The other fields only
+    break ties, so that all replicas agree.
     """
     if is_loser(sibling) != is_loser(twin):
         return _one_of(as_loser(sibling), as_loser(twin))
@@ -117,8 +119,9 @@ def update(
 ) -> Record:
     """`record` (None: absent) after a put by `actor`, which replaces exactly what `context` covers.
 
-    `time` must be later than the context's. If a forged context covers a later sibling, the new write is moved after
-    it. `repeated`: an earlier attempt at `operation` may be stored somewhere, so the write lists it as ended.
+    `time` must be later than the context's. If a forged context covers a sibling with a later time, the put gets a time
+    after that sibling's. `repeated` means that an earlier attempt at `operation` may be stored somewhere, so the put
+    lists its own id as ended.
     """
     assert time > context.time or time == TIME_MAX, "an event is later than everything its writer has seen"
     seen, ended = context.clock, context.ended
@@ -130,7 +133,9 @@ def update(
                 continue
             if sibling.time >= time:
                 time = min(sibling.time + 1, TIME_MAX)
-            ended = sibling.ended + ended  # The context's entries are the newest, and come last.
+            # Inherit the replaced sibling's ids. They go first, because a full list keeps its last entries, and the
+            # context's are newer.
+            ended = sibling.ended + ended
             if kind == TOMBSTONE and sibling.operation:
                 deleted = (*deleted, sibling.operation)[-ENDED_MAX:]
     if repeated and operation:
@@ -168,7 +173,8 @@ def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
 
 
 def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
-    """`siblings` without those that had expired before a later edit, which a slow clock would show again."""
+    """`siblings`, without those that had already expired when a later edit was written. A node with a slow clock would
+    otherwise show them again."""
     edited_ms = 0
     left: list[Sibling] = []
     for sibling in reversed(siblings):
@@ -183,8 +189,8 @@ def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
 def _end_together(siblings: list[Sibling]) -> None:
     """Make each *blind* write (one without a context) expire no later than the blind writes after it.
 
-    Such a write was meant to replace the older value, so its expiry must not uncover that value. Writers with a context
-    expect siblings, and their values are left alone. `siblings` are sorted oldest first.
+    A blind write was meant to replace the older value, so that value must not reappear when the write expires. Writers
+    with a context expect siblings, and their values are left alone. `siblings` are sorted oldest first.
     """
     first_to_end: Sibling | None = None
     for place in range(len(siblings) - 1, -1, -1):
@@ -204,7 +210,8 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
     sent: siblings whose operation ids are still needed then stay, flagged as `losers`.
     """
     siblings = record.siblings
-    if record.elements and siblings and all(map(is_loser, siblings)):  # A collection write has removed the winner.
+    # A write to the collection has removed the winning sibling, so drop the losers too.
+    if record.elements and siblings and all(map(is_loser, siblings)):
         return Record(record.clock, [], record.elements)
     if len(siblings) < 2:
         return record
@@ -217,12 +224,15 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
 
 
 def _winners(siblings: list[Sibling]) -> list[Sibling]:
-    """The latest sibling. If that is a late retry which another sibling has ended, also that sibling, which readers
-    then see. Dropping the retry instead could let three writes remove each other."""
+    """The siblings that win under last-write-wins: normally only the latest.
+
+    If the latest is a late retry that another sibling has ended, both stay, and readers see the other one. Dropping the
+    retry instead could let three writes remove each other in a cycle.
+    """
     latest = winner(siblings)
     shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
     if shown.operation != latest.operation:
-        # If that write has several attempts, keep the latest, as other replicas do.
+        # If the write that ended the retry has several attempts itself, keep the latest, so that all replicas agree.
         attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
         if ender := [one for one in attempts if latest.operation in ends_among(one, [latest])]:
             return [latest, winner(ender)]
@@ -230,10 +240,12 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: bool) -> list[Sibling]:
-    """The other `siblings` that must stay, flagged as `losers`, because no later sibling lists their operation ids.
+    """The losing `siblings` that must stay in the record, flagged as `losers`, because they hold operation ids that no
+    later sibling lists.
 
-    A sibling's own id counts only within the clock skew of the winner; beyond that, the winner is really later. With
-    `with_names`, hashed ids count too, and so does a full `ended` list, which may have dropped the winner's id.
+    A loser's own id counts only if its time is within the clock skew of the winner's; otherwise the winner is certainly
+    later. With `with_names`, hashed ids count too, and so does a full `ended` list, which may have dropped the winner's
+    id.
     """
     is_in_doubt = with_names and is_later_attempt(winners[-1])
     listed = {entry for one in winners for entry in one.ended}

@@ -90,7 +90,7 @@ def decode_context(token: str | bytes) -> Context:
         raise CallerError(f"malformed context: not of a version that this node knows; {_ADVICE}")
     try:
         context = _decode(payload[1:])
-    except (ValueError, RecursionError):  # This includes too much nesting and invalid UTF-8.
+    except (ValueError, RecursionError):  # Invalid UTF-8 raises `ValueError`, and too much nesting `RecursionError`.
         raise CallerError(f"malformed context: it does not hold a clock and a time; {_ADVICE}") from None
     _check(context)
     return renumbered_context(context) if is_format_1(payload[1:]) else context
@@ -105,7 +105,8 @@ def _encoded(context: Context, resets: Sequence[ObservedReset]) -> bytes:
 
 
 def _with_resets(context: Context) -> bytes:
-    """Encode `context` with as many of its latest counter totals (`marks`) as fit. `PARTIAL` flags the omission."""
+    """Encode `context` with as many of its latest counter totals (`marks`) as fit into a token. If some are omitted,
+    the entry `PARTIAL` is added."""
     resets = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
     while True:
         encoded = _encoded(context, resets)

@@ -1,7 +1,8 @@
 """Builds the contexts that gets and puts return, and adjusts the ones that clients pass back.
 
-Beyond a clock, a context must account for writes with several *attempts*, each with its own dot (retries, and
-`node.plain.second_round`), and for expired values that its reader was not shown.
+Beyond a clock, a context must account for expired values that its reader was not shown, and for writes with several
+*attempts*, each with its own dot. An attempt is a retry, or a *second round*, in which a put is sent again to replace
+values that it had missed (`node.plain.second_round`). `ended` lists the ids of writes whose attempts are all replaced.
 """
 
 from __future__ import annotations
@@ -84,9 +85,10 @@ def before_last_events(clock: VersionVector, actors: tuple[Actor, ...]) -> Versi
 
 
 def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
-    """`seen`, lowered so that it covers no value that its client has not read: expired ones, and second rounds.
+    """`seen`, with its clock lowered so that a put leaves the values that its client has not read.
 
-    A clock that covers a put also covers its second round, even if the first was overwritten before the read.
+    These are expired values, and second rounds of puts that the client was not shown. A clock that covers a put also
+    covers its second round, even if the first round was overwritten before the read.
     """
     seen = without_unread_strings(seen)
     shown = seen.shown
@@ -116,10 +118,11 @@ def _ended_by(siblings: list[Sibling]) -> tuple[int, ...]:
 
 
 def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_hash: int) -> Context:
-    """The context to return for a put with the clock `seen` that wrote the sibling `own` (None: already replaced).
+    """The context that a put returns. `seen` is the clock of the put's own context, and `own` is the sibling that the
+    put wrote (None: already replaced).
 
-    It covers all of `record` except the siblings that the writer has never read, so that the next put leaves them too.
-    A version vector can express this because each sibling is its actor's latest write (`actor.unobstructed`).
+    The result covers all of `record` except the siblings that the writer has never read, so that the next put leaves
+    them too. A version vector can express this because each sibling is its actor's latest write (`actor.unobstructed`).
     """
     if own is not None:
         seen = {**seen, own.actor: own.counter}
@@ -134,7 +137,8 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
         clock.pop(alias_of(sibling.actor, sibling.counter), None)
         if not before:
             clock.pop(sibling.actor, None)
-        elif clock.get(sibling.actor, 0) > before:  # Siblings from data format 1 may share an actor.
+        # Only lower the entry: in data format 1, an earlier sibling of the same actor may have lowered it further.
+        elif clock.get(sibling.actor, 0) > before:
             clock[sibling.actor] = before
     if record.elements:
         clock = before_each(unseen_elements(record.elements, seen), clock)
@@ -142,7 +146,8 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
 
 
 def with_all_attempts(record: Record, seen: Context) -> Context:
-    """`seen`, extended to all attempts at each write that it covers one attempt of, or lists in `ended`."""
+    """`seen`, extended to cover all attempts at a write if it covers one of them, or lists the write's id in
+    `ended`."""
     siblings = record.siblings
     if len(siblings) < 2 and not seen.ended:
         return seen
@@ -151,7 +156,8 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
     known.update([sibling.operation for sibling in siblings if clock.get(sibling.actor, 0) >= sibling.counter])
     known.discard(0)
     attempts = {}
-    # These actors have an unseen sibling, so their later ones cannot be covered (`dynamo.versions.aliases`).
+    # The actors with a sibling that must stay uncovered. Their counters cannot be raised, because that would cover this
+    # sibling too (`dynamo.versions.aliases`).
     unseen: list[Actor] = []
     for sibling, representative in zip(siblings, representatives(siblings), strict=True):
         if clock.get(sibling.actor, 0) < sibling.counter and (

@@ -1,10 +1,11 @@
 """Flags *losers*: siblings that have lost under last-write-wins, but stay in the record for their operation ids.
 
-Readers see only the winner. The next write replaces both, and takes over the ids. Dropping a loser would lose two
-facts:
+Readers see only the winner. The next write replaces both, and inherits the ids. Dropping a loser would lose two facts:
 
-- Which retried writes it has replaced. A late attempt from a node with a fast clock would win over a later delete.
-- That it lost by timestamp. Its retry would seem replaced, although the winner may really be the older write.
+- Which retried writes the loser has replaced. A late retry of one of them, from a node with a fast clock, would then
+  win over a later delete.
+- That the loser lost only by timestamp. A retry of it would seem replaced, although the winner may really be the older
+  write.
 
 Rejected: the winner inherits the ids. A write that replaces the winner on another replica would drop them again.
 """
@@ -19,7 +20,8 @@ from quorate.base.limits import ENDED_CEILING
 from quorate.dynamo.versions.record import Sibling
 
 LOSER: Final = 0x7A11ED << 40
-"""The flag is the first entry of `Sibling.ended`. No client's id has its prefix (`node.retries.attempts`)."""
+"""A sibling is a loser if this is the first entry of its `ended` list. The prefix is reserved, so no client's operation
+id equals it (`node.retries.attempts`)."""
 
 
 def is_loser(sibling: Sibling) -> bool:

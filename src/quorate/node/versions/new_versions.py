@@ -86,8 +86,8 @@ from quorate.node.versions.losers import is_loser, without_losers
 from quorate.node.versions.write_rules import HEALTHY, Rules
 
 FirstRound = tuple[bytes, Context, Record | None]
-"""A put's first round: the record sent, the versions that replicas reported, and a record that removes their large
-collections (`node.pages.conflicts.reset_of`)."""
+"""What a second round needs from the first: the encoded record that was sent, a context covering the versions that
+replicas reported, and a record that removes any large collections among those (`node.pages.conflicts.reset_of`)."""
 
 _NO_TOTALS: Final = (
     "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
@@ -103,7 +103,8 @@ _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
 
 class Redo:
-    """A put that its second round must write again. Elements that `keeps` does not cover stay; with None, none do."""
+    """A put that its second round must write again. It removes the elements that the clock `keeps` covers, or all
+    elements if `keeps` is None."""
 
     def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
         self.own = own
@@ -130,7 +131,8 @@ def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None,
 
 
 def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
-    """The outcome of a write that was done and then replaced. Raises `CallerError` unless it is flagged `repeated`."""
+    """The outcome of a request whose write was already applied and then replaced. Raises `CallerError` unless the
+    request is flagged as a retry."""
     if not request.repeated:
         raise CallerError(ENDED)
     seen = None if request.context is None else without_unseen_rounds(record, request.context)
@@ -138,14 +140,18 @@ def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -
 
 
 def _is_named(own: Sibling, here: Record, told: Context) -> bool:
-    """True if a later write has read the put `own`, and ended it by a hash of its dot or id (`unfinished_puts`)."""
+    """True if a later write has read the put `own` and ended it, by listing a hash of its dot or id. `here` is the
+    local record, and `told` is what the replicas reported."""
     names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
     return any(name in told.ended or lists_as_ended(here, name) for name in names)
 
 
 def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -> bool:
-    """True if the put is gone from `here` only because it lost by timestamp: to a value that it must replace, or to a
-    late retry that such a value has ended. `new` is `here` without what the put must replace."""
+    """True if the put is missing from the local record `here` only because it lost by timestamp.
+
+    It may have lost to a value that it must replace, or to a late retry that such a value has ended. `new` is `here`
+    without the values that the put must replace, and `told` is what the replicas reported.
+    """
     if all(map(is_loser, new.siblings)):
         return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
     operations = [one.operation for one in new.siblings if one.operation]
@@ -168,7 +174,8 @@ def _with_elements(
     event: tuple[Actor, int, int],
     rules: Rules,
 ) -> Record:
-    """The put's record `new`, plus what stays of `old`, and resets of the counters it removes (`node.crdt.sums`)."""
+    """The put's record `new`, plus the elements and expired strings of `old` that stay. It also records how much of
+    each counter the put removes (`node.crdt.sums`)."""
     actor, time, now_ms = event
     dot, before = (actor, new.clock[actor]), () if old is None else old.elements
     if old is not None and keeps_elements is not None:
@@ -181,7 +188,8 @@ def _with_elements(
 
 
 def _has_replaced_all(here: Record, told: Context) -> bool:
-    """True if the only write in `here` has replaced all that the replicas have reported."""
+    """True if the local record `here` holds at most one write, and covers all versions that the replicas reported in
+    `told`."""
     return len(without_losers(here.siblings)) <= 1 and not has_names(here.elements) and descends(here.clock, told.clock)
 
 
@@ -194,7 +202,8 @@ def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
 
 
 def _as_later_round(made: Coordinated) -> Coordinated:
-    """Advance the new sibling's counter by one, which marks it as a second round (`version_vectors.BLOCK`)."""
+    """Mark the new sibling in `made` as a second round, by giving it the next of the counters that its put has reserved
+    (`version_vectors.BLOCK`)."""
     result, record = made[0], decode_record(made[1])
     new = winner(record.siblings)
     if not new.operation or is_later_attempt(new):
@@ -261,7 +270,8 @@ class NodeVersions(NewVersions):
 
     def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
         if request.delete:
-            # While `conflicts` changes, deletes with a context are backdated (`node.buckets.conversion_rules`).
+            # While the bucket's `conflicts` setting is changing, a delete with a context is backdated, so that it
+            # cannot win over concurrent values (`node.buckets.conversion_rules`). Its `expiry_ms` holds the real time.
             is_backdated = not replaces_all and self.view.bucket_of(key).converting
             return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
         now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
@@ -269,7 +279,8 @@ class NodeVersions(NewVersions):
         return as_blind(kind) if request.context is None else kind, expiry_ms
 
     def _expiry_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:
-        """The expiry that a KEEPTTL put keeps. Empty if this replica lags, so that the request's expiry is used."""
+        """The expiry that a KEEPTTL put inherits from `record`. Empty if `record` lacks writes that the context `seen`
+        covers; the put then uses the expiry in its request."""
         if record is None or not descends(record.clock, seen.clock):
             return KeptExpiry()
         return expiry_to_keep(record, self._clock.wall_ms())
@@ -308,7 +319,8 @@ class NodeVersions(NewVersions):
         return _with_origin(made, kept)
 
     def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
-        """`seen`, extended to end the puts it has read. Raises `CallerError` if counters could count twice."""
+        """The context `seen`, extended to end the puts that its client has read. Raises `CallerError` if a put with it
+        could make increments count twice."""
         if seen.marks or (record is not None and record.elements):
             self._refuse_inexact(record, seen)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
@@ -324,10 +336,10 @@ class NodeVersions(NewVersions):
     def _done_again(
         self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
     ) -> Coordinated:
-        """The outcome of a retry whose value this replica already holds, as `done`.
+        """The outcome of a retry whose value this replica already holds, as the sibling `done`.
 
-        Earlier attempts may still arrive with other dots. So the acknowledged sibling lists its own operation as ended,
-        and the write that replaces it ends them all.
+        Earlier attempts may still arrive with other dots. So `done` is rewritten to list its own operation id in
+        `ended`. The write that replaces it inherits that id, and so hides all attempts.
         """
         operation = request.operation
         seen = None if request.context is None else without_unseen_rounds(record, request.context)
@@ -395,7 +407,8 @@ class NodeVersions(NewVersions):
         return result, encode_record(new), marker, previous_digest, replaces_all
 
     def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
-        """`ended` plus the current time, from which later writes tell when to drop ids (`node.retries.retention`)."""
+        """`ended` plus an entry with the current time. Later writes use it to decide when the ids of retries can be
+        dropped (`node.retries.retention`)."""
         return (*ended, time_of_retry(self._clock.wall_ms()))
 
     def second_round(
@@ -423,7 +436,8 @@ class NodeVersions(NewVersions):
             raise CallerError(_TAKEN)
         if event is not None:
             elements, resets = sent.elements, told.marks
-            # While `conflicts` changes, the put could lose to any value (`node.buckets.conversion_rules`).
+            # Give the put a later time if it could lose by timestamp. While the bucket's `conflicts` setting is
+            # changing, it could lose to any value (`node.buckets.conversion_rules`).
             may_lose = event.time <= told.time or self.view.bucket_of(key).converting
             if may_lose or not set(told.ended).issubset(event.ended) or resets:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
@@ -433,15 +447,18 @@ class NodeVersions(NewVersions):
                 elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
         else:
-            # The put is already replaced here. Remove what it had to replace, or write it again if that is later.
+            # Another write has replaced the put on this node. Still remove the reported versions. If they are later
+            # than that write, write the put again.
             new = sync(here, Record(seen.clock, [], sent.elements))
-            has_lost = _has_lost(here, new, told, last_write_wins)  # If so, later changes of elements stay.
+            # If the put only lost by timestamp, writing it again must keep the elements written since.
+            has_lost = _has_lost(here, new, told, last_write_wins)
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
                 if not is_taken:
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
                 if not _has_replaced_all(here, told):
                     raise CallerError(_TAKEN)
-                new = here  # The write that consumed the put's value has also replaced all that the put had to.
+                # Nothing is left to do: the write that read and ended this put has also replaced the reported versions.
+                new = here
         if last_write_wins:
             new = resolve_last_write_wins(new, True)
         operations = operations_of([one for one in new.siblings if one.operation == own.operation])
@@ -461,15 +478,17 @@ class NodeVersions(NewVersions):
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
         """A copy of the sibling `event` with a new dot and a time later than `after`, and the record's new marker.
 
-        It gets the next counter that its put reserved, if this node is sure that it is unused. Otherwise it gets a new
-        actor: for example if another node wrote it, or `known` shows that its actor has written elements since.
+        The dot is the next counter that the put has reserved, if this node is sure that it is unused. Otherwise the
+        copy gets a new actor: for example if another node wrote `event`, or the clock `known` shows that its actor has
+        written elements since.
         """
         actor, counter = event.actor, event.counter + 1
         vouched = vouches(marker, self._epochs.floor, self._member)
         own = member_of(actor) == self._member
         used = end_of_block(event.counter) < counter or known.get(actor, 0) >= counter
         if not (vouched and own) or marker > actor or used:
-            actor, counter = self._epochs.mint(), 2  # Counter 2 shows that the write had another dot before.
+            # Start the new actor at counter 2, not 1, which marks the sibling as a later attempt at its write.
+            actor, counter = self._epochs.mint(), 2
             if not vouched:
                 marker = actor
         time = self._hybrid_clock.tick(self._clock.wall_ms(), after)
@@ -496,7 +515,8 @@ class NodeVersions(NewVersions):
         actor, marker = self.actor_of(record, marker, minted)
         now_ms = self._clock.wall_ms()
         if record is not None and record.siblings and any(map(_spares_strings, changes)):
-            # An expired string that the edit leaves must remain its actor's latest write, so avoid those actors.
+            # Do not write as the actor of an expired string that stays in the record. Each sibling must remain its
+            # actor's latest write.
             spared = [one.actor for one in spared_strings(record, now_ms, rules)]
             if actor in spared:
                 seen = {other: counter for other, counter in record.clock.items() if other not in spared}
@@ -505,7 +525,8 @@ class NodeVersions(NewVersions):
         return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
 
     def time_of_event(self, record: Record | None, now_ms: int, early_time: int) -> int:
-        """The HLC time for a write of elements: now, or a usable `early_time` (`node.leases.conditional_writes`)."""
+        """The HLC time for a write of elements. Normally that is now. A conditional write passes an `early_time` from
+        its lease, which is used if it can follow `record` (`node.leases.conditional_writes`)."""
         if early_time and can_follow(record, early_time, now_ms):
             return early_time
         return self._hybrid_clock.tick(now_ms, context_of(record).time)
@@ -515,7 +536,8 @@ class NodeVersions(NewVersions):
         return self._hybrid_clock.tick(self._clock.wall_ms(), time)
 
     def actor_of(self, record: Record | None, marker: int, minted: Actor = 0) -> tuple[Actor, int]:
-        """The actor for a write of elements, and the marker. If a new actor is needed, `minted` is tried first."""
+        """The actor for a write of elements, and the record's new marker. `minted` is a new actor that an earlier
+        attempt at this write created, or 0. It is reused if possible."""
         if record is None or not vouches(marker, self._epochs.floor, self._member):
             marker = minted if vouches(minted, self._epochs.floor, self._member) else self._epochs.mint()
         elif record.clock.get(marker, 0) > COUNTER_MAX:

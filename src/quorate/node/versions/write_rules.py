@@ -14,7 +14,8 @@ EXPIRED_KEPT_MS: Final = 600_000
 """How long a collection's expired contents stay beside newer ones if all replicas are reachable, in case another node
 has extended their TTL (`node.expiry.key_epochs`)."""
 SUPERSEDED_KEPT_MS: Final = 10_000
-"""How long expired contents stay if the newer ones have expired too. It is a cross-region write's timeout."""
+"""How long a collection's expired contents stay if the contents that followed them have expired too. It equals the
+timeout of a write to another region."""
 NOTICED_WITHIN_MS: Final = 3_000
 """The time within which a node notices that a replica in its region is unreachable."""
 
@@ -26,7 +27,8 @@ class Rules:
         """True in a `conflicts=none` bucket, where no writes are concurrent."""
         self.last_write_wins = False
         self.apart_since_ms = apart_since_ms
-        """The Unix time since which a replica has been unreachable, or 0. It may have extended a TTL since."""
+        """The Unix time since which a replica of the key has been, or was recently, unreachable; else 0. That replica
+        may hold changes, such as a longer TTL, that have not arrived here."""
         self.misses_member = False
         """True if any member is unreachable, even one that is not a replica of the key."""
         self.has_other_regions = False
@@ -40,12 +42,14 @@ class Rules:
 
     @property
     def under_way_ms(self) -> int:
-        """The time after another node's write within which this node either receives it or notices a lost replica."""
+        """How long another node's write can be in flight. After that time, this node has either received it or noticed
+        that a replica is unreachable."""
         return SUPERSEDED_KEPT_MS if self.has_other_regions else NOTICED_WITHIN_MS
 
     @property
     def known_until_ms(self) -> int:
-        """The Unix time until which an unreachable replica may have received writes. 0 if all are reachable."""
+        """The Unix time at which contact with a replica was last lost, or 0 if all are reachable. That replica may hold
+        any write from before then."""
         return max(self.apart_since_ms, self.lost_contact_ms) if self.apart_since_ms else 0
 
     def in_touch_ms(self, now_ms: int) -> int | None:
