@@ -1,13 +1,13 @@
-"""A batch: the gets, or the puts, of one iteration of the event loop that go to the same replicas.
+"""A *batch*: the gets, or the puts, of one iteration of the event loop that go to the same replicas.
 
-A batch handles only the usual case, in which the replicas confirm all requests in time. Anything else *separates* a
-request, which becomes the `GetOperation` or `PutOperation` that it would have been by now. So hedges, fallbacks, hints
-and repair stay in those classes. Simply asking again would not work: later puts of a busy key would overtake each
-repeated one.
+A batch handles only the usual case, in which the replicas confirm all requests in time. In any other case a request is
+*separated*: it continues as its own `GetOperation` or `PutOperation`, from the state that it has reached. So hedges,
+fallbacks, hints and repair stay in those classes. Restarting the request would not work: on a busy key, later puts
+would overtake each restarted one.
 
-Request i has the id `id + 1 + i` in the request table, and a replica uses that id for any answer but a plain
-confirmation. The batch precedes its requests in the table. So if it separates them on a timer or a disconnection, the
-table then notifies the new operations too.
+The *request table* routes replies to operations by id. Request i has the id `id + 1 + i`, and a replica uses that id
+for any answer but a plain confirmation. The batch precedes its requests in the table. So if a timer or a disconnection
+makes it separate them, the table then notifies the new operations too.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Batched:
         self.job = job
         self.key = job.key
         self.weight = 0
-        """How many requests this one represents in the sampled latency statistics (`RequestOutcomes.weight`)."""
+        """This request's weight in the latency statistics, which measure only a sample (`RequestOutcomes.weight`)."""
         self.is_separate = False
 
     def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
@@ -77,7 +77,8 @@ class Batch:
         self.requests.append(request)
 
     def send(self, message: PeerMessage) -> None:
-        """Ask the other replicas. The batch is in the request table, and this node has done its own part."""
+        """Send `message` to the other replicas. Call this after registering the batch and doing the local reads or
+        writes."""
         node = self.node
         node.ports.count("requests_batched", len(self.requests))
         self.confirmed.append(node.ports.number)
@@ -125,14 +126,15 @@ class Batch:
                 self._pass_on(member, status, apart)
 
     def _pass_on(self, member: int, status: int, apart: list[int]) -> None:
-        """Pass a reply to the batch on to the separated requests, except those in `apart`, which get their own."""
+        """Give each separated request a copy of `member`'s reply to the batch. Those in `apart` get their own
+        replies."""
         dispatch = self.node.peers.dispatch
         for place, request in enumerate(self.requests):
             if request.is_separate and place not in apart:
                 dispatch.on_reply(member, request.as_reply(self.id + 1 + place, status), dispatch.reply_age_ms)
 
     def _advance(self) -> None:
-        """Answer the clients once there is a quorum, and end when no replica is awaited."""
+        """Answer the clients once there is a quorum, and close the batch once all replicas have answered."""
         answers = not self.answered and len(self.confirmed) >= self.needed
         requests = self.requests
         if self.separate_count:
@@ -175,7 +177,7 @@ class Batch:
                 self.release(request)
 
     def release(self, request: Batched) -> None:
-        """Called when the batch no longer holds the record of `request`."""
+        """Called when `request` leaves the batch or the batch ends, so that a subclass can stop counting its memory."""
 
     def _separate(self, place: int) -> None:
         request = self.requests[place]
@@ -185,7 +187,7 @@ class Batch:
         self.separate_count += 1
         self.release(request)
         if not self.answered:
-            self.node.load.in_flight -= 1  # Its operation counts it again.
+            self.node.load.in_flight -= 1  # The new operation will count the request itself.
         self.node.ports.count("requests_separated")
         request.separate(self, self.id + 1 + place, self.outcomes.split_off(request.weight))
 
@@ -195,7 +197,8 @@ class Batch:
                 self._separate(place)
 
     def on_time(self) -> None:
-        """A replica is slow, so separate all requests. The batch stays while any is open, to pass late replies on."""
+        """Separate all requests, because a replica is slow. The batch stays open while they run, to pass on late
+        replies."""
         self.separate_all()
         table = self.node.peers.requests
         if any(number in table.pending for number in self.numbers()):

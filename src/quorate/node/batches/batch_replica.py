@@ -1,7 +1,7 @@
-"""A replica's handling of batched reads and writes (`batch`): one reply confirms all that need no special care.
+"""A replica's handling of batched reads and writes (`batch`). One reply confirms all the requests that simply succeed.
 
-It hands every other request to `node.replica` as a single `Read` or `Write`, in its place in the batch, and lists it in
-the reply as *apart*. So refusals, merges and waiting for a ring stay in one place.
+Any other request goes to `node.replica` as a single `Read` or `Write`, in order, and gets its own reply. The batch's
+reply lists it as *apart*. So only `node.replica` deals with refusals, merges and waiting for a ring.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ class BatchReplica:
         self._send(member, ReadBatchReply(number, _OK, apart))
 
     def _holds(self, key: bytes, digest: int) -> bool:
-        """True if the local record of `key` has this digest, and this replica is not catching up or syncing the key."""
+        """True if the local record of `key` has this digest, unless this replica may lack writes or has yet to sync
+        it."""
         if self._bootstrap.may_lack_writes(key) or key in self._storage.registers.syncing:
             return False
         try:

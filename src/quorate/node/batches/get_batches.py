@@ -1,7 +1,7 @@
 """Batches of gets with R=2: this node reads its own records, and one other replica confirms their digests.
 
-The gets of one iteration of the event loop ask the same replica where they can, which takes the fewest messages.
-Iterations rotate among the replicas.
+The gets of one iteration of the event loop ask the same replica where they can, which takes the fewest messages. The
+next iteration prefers another replica, to spread the load.
 """
 
 from __future__ import annotations
@@ -83,7 +83,8 @@ class GetBatches:
         self._by_replicas: dict[tuple[int, ...], GetBatch] = {}
         self._turn = 0
         self._count = self._count_before = 0
-        """Gets in this iteration, and in the last that had any. If both counts are low, gets are not batched."""
+        """The number of gets in this iteration, and in the previous one that had any. If both are low, none are
+        batched."""
         self._requests_min = node.ports.options.batch_requests_min
         self._timeout_min_ms = int(node.ports.options.retry_ms)
 
@@ -113,7 +114,8 @@ class GetBatches:
         return True
 
     def _read_here(self, get: BatchedGet) -> bool:
-        """Load the local record into `get`. False if it is large, unreadable, or has siblings to hide from readers."""
+        """Load the local record into `get`. Returns False if it is large or unreadable, or its siblings need
+        resolving."""
         records = self._node.storage.records
         try:
             stored = records.read_written(get.key)
@@ -133,7 +135,7 @@ class GetBatches:
         return len(batch.requests) < BATCH_REQUESTS_MAX and batch.version == self._node.view.version
 
     def _batch_for(self, others: tuple[int, ...]) -> GetBatch | None:
-        """The batch for the replica among `others` that this iteration asks, or None if none is usable."""
+        """Choose a replica among `others`, and return this iteration's batch for it; None if no replica is usable."""
         peers = self._node.peers
         self._turn = self._turn or peers.requests.next_rotation()
         members = peers.nearest_first(tuple(sorted(others)), self._turn)

@@ -32,7 +32,7 @@ _body_of: Final = itemgetter(2)
 
 
 class ReadBatch(PeerRequest, frozen=True, tag=190):
-    """Asks a replica to confirm these digests. It stands for one `Read` each, with the ids that follow `id`."""
+    """Asks a replica to confirm these (key, digest) pairs. Pair i stands for a `Read` with the id `id + 1 + i`."""
 
     id: _BatchId
     reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]
@@ -42,7 +42,7 @@ class ReadBatch(PeerRequest, frozen=True, tag=190):
 
 
 class WriteBatch(PeerMessage, frozen=True, tag=191):
-    """Stands for one `Write` for each of `writes`, with the ids that follow `id`."""
+    """Asks a replica to store several records. Item i of `writes` stands for a `Write` with the id `id + 1 + i`."""
 
     id: _BatchId
     ring_version: Count
@@ -58,16 +58,16 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
 
 class _BatchReply(PeerReply, frozen=True):
     apart: Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
-    """The positions of the requests that get their own replies. `status` applies to all others."""
+    """The positions in the batch of the requests that get their own replies. `status` applies to all others."""
 
 
 class ReadBatchReply(_BatchReply, frozen=True, tag=192):
-    """With `Status.OK`, the replica's records have the same digests."""
+    """With `Status.OK`, the replica confirms the digests of all reads except those in `apart`."""
 
     is_light = True
 
 
 class WriteBatchReply(_BatchReply, frozen=True, tag=193):
-    """With `Status.OK`, the replica has stored the records."""
+    """With `Status.OK`, the replica has stored all records except those in `apart`."""
 
     is_light = True

@@ -1,6 +1,6 @@
 """Batches (`batch`) the puts that share a *commit*, one write to the local engine, and have the same replicas and w.
 
-A batch is sent when its commit is written, as a single put is. A second put of a key in the same commit is not batched,
+Like a single put, a batch is sent once its commit is written. A second put of a key in the same commit is not batched,
 so that the replicas get the two in order.
 """
 
@@ -57,10 +57,11 @@ class PutBatch(Batch):
         super().__init__(node, False, members, w)
         self.writes: list[tuple[int, bytes, bytes, int, int]] = []
         self.patience_ms = node.ports.options.retry_ms + node.peers.patience_ms(members)
-        """The time until the batch's first timer, which is no later than any of its puts' deadlines."""
+        """How long the batch waits for replies before its puts continue on their own. It never exceeds a put's
+        timeout."""
 
     def start(self, written: bool) -> None:
-        """Send the batch, now that its local commit has ended."""
+        """Send the batch, now that its local commit has ended. If that failed, each put continues on its own."""
         table = self.node.peers.requests
         self.id = table.open_batch(self, len(self.requests), self.patience_ms)
         if written:
@@ -91,12 +92,13 @@ class PutBatches:
         self._commit = -1
         """The number of the commit that the batches in `_by_replicas` wait for."""
         self._count = self._count_before = 0
-        """Puts in the current commit, and in the last that had any. If both counts are low, puts are not batched."""
+        """The number of puts in this commit, and in the previous one that had any. If both are low, none are
+        batched."""
         self._requests_min = node.ports.options.batch_requests_min
         self._timeout_min_ms = int(node.ports.options.retry_ms)
 
     def takes(self, put: Put, plan: PutPlan, body: bytes) -> bool:
-        """True if `put`, which needs nothing but w acknowledgements, should join a batch."""
+        """True if `put` should join a batch. Only call this for a put that needs nothing but w acknowledgements."""
         placement = put.placement
         if put.bucket.synced or len(body) > BATCHED_RECORD_BYTES_MAX:
             return False
@@ -126,7 +128,8 @@ class PutBatches:
         node.load.in_flight_bytes += len(put.body)
 
     def _follow_commits(self) -> None:
-        """Close the open batches once their commit has begun, or they would send later puts before those are stored."""
+        """Start new batches when a new commit begins. An older batch would send a new put before it is stored
+        locally."""
         if self._commit != self._commits.number:
             self._commit = self._commits.number
             self._count_before, self._count = self._count, 0

@@ -1,6 +1,6 @@
 """The acceptor: a replica's side of CASPaxos (`registers`). Its promises and accepted records are in `register_store`.
 
-A replica that may have forgotten its votes abstains (`votes`), but still stores the records that it receives.
+A replica that may have forgotten its votes does not vote (`votes`), but still stores the records that it receives.
 """
 
 from __future__ import annotations
@@ -145,6 +145,6 @@ class Acceptor:
 
 
 def _check_ballot(member: int, ballot: Ballot, ring_version: int) -> None:
-    """Raise `PeerError` unless the ballot is `member`'s own, of this ring version, and within bounds."""
+    """Raise `PeerError` unless `member` made this ballot under `ring_version`, and its round is at most `ROUND_MAX`."""
     if member_of(ballot.proposer) != member or ballot.ring_version != ring_version or ballot.round > ROUND_MAX:
         raise PeerError(f"member {member} proposes under {ballot}, which is not its own or out of bounds")

@@ -1,13 +1,13 @@
-"""A *completion record* stores the reply to a forwarded write, so that a register applies the write exactly once.
+"""A *completion record* stores the reply to a forwarded write, so that a `conflicts=none` key applies it only once.
 
-A node that forwards a write numbers it with a `Delivery`. If the proposer stops responding, the node sends the write to
-another replica with the same number. The register stores the reply together with the write's effect, so any later
-proposer finds both or neither.
+The *sender*, the node that forwards a write to the key's Paxos proposer, numbers it with a `Delivery`. If the proposer
+stops responding, the sender repeats the write at another replica, with the same number. The key's record (its
+*register*) stores the reply together with the write's effect, so any later proposer finds both or neither.
 
-Each delivery also names the sender's oldest unanswered write of the key. The register drops the completion records
-below that *floor*, and refuses those numbers from then on. So it keeps about one for each sender, and needs no clock.
-The idea comes from RIFL (Lee et al., SOSP 2015). A list of the last N replies would not do: a busy key overruns any N
-before the sender gives up on a silent proposer.
+Each delivery also has a *floor*: the number of the sender's oldest unanswered write of the key. The register drops the
+completion records below the floor, and refuses those numbers from then on. So it keeps about one record per sender, and
+needs no clock. The idea comes from RIFL (Lee et al., SOSP 2015). A list of the last N replies would not do: a busy key
+overruns any N before the sender gives up on a silent proposer.
 
 A refused repeat leaves a completion record without a reply, which stops an earlier attempt that is still in flight.
 """
@@ -36,7 +36,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(PutResult).decode
 
 _NEVER: Final = -1
-"""Lower than any incarnation (`node.peers.incarnations`). Marks a member that has no completion records."""
+"""Lower than the number of any start of a node (`node.peers.incarnations`). Marks a sender without records."""
 _TOO_LARGE: Final = b"\xc0"
 """Stored in place of a reply that is too large. It still shows that the write was applied."""
 _SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")
@@ -44,7 +44,7 @@ _REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was l
 
 
 def is_final(failure: Failure) -> bool:
-    """True if no further repeat of the write can learn its outcome."""
+    """True if repeating the write again cannot reveal whether it was applied."""
     return any(message in failure.message for message in (_SUPERSEDED.message, _REPLY_LOST.message, FORGOTTEN))
 
 
@@ -60,7 +60,7 @@ class _Ledger:
 
 
 class CompletionRecords:
-    """One register's completion records, while a proposer applies requests. Each sender's are unpacked on demand."""
+    """One register's completion records while a proposer changes them. A sender's records are unpacked on first use."""
 
     __slots__ = ("_bytes", "_ledgers", "_senders", "changed")
 
@@ -132,7 +132,7 @@ class CompletionRecords:
 
 
 def _without_values(before: GetResult) -> GetResult:
-    """Strip the values from the reply to an unconditional TTL change, which reports only existence and the old TTL."""
+    """Drop the values from `before`. An unconditional TTL change reports only whether the key existed, and its TTL."""
     collection = before.collection
     if collection is not None:
         collection = replace(collection, elements=(replace(collection.elements[0], value=None),), marks=())
@@ -153,7 +153,7 @@ class Deliveries:
     def open(
         self, request: PutRequest, reply: Callable[[Any], None], incarnation: int, ring_version: int
     ) -> tuple[PutRequest, Callable[[Any], None]]:
-        """Label `request` with a new `Delivery`, and wrap `reply` so that calling it closes the delivery."""
+        """Give `request` the next number, and return it with a wrapped `reply` that marks the write as answered."""
         self._last = number = self._last + 1
         key = (request.bucket, request.key)
         numbers = self._open.setdefault(key, [])

@@ -48,19 +48,19 @@ class RegisterReply(PeerReply, frozen=True, tag=59):
     body: Body = b""
     """The replica's copy; empty if it has none, or the same one as the proposer."""
     votes: bool = False
-    """True if the copy counts towards a majority. It does not if the replica has promised a higher ballot."""
+    """True if the replica's copy counts towards a majority. False if the replica has promised a higher ballot."""
 
     is_light = True
 
 
 class Renewal(PeerMessage, frozen=True, tag=60):
-    """Ask a member to propose a new ring version. A sender that has lost its votes needs one (`votes`)."""
+    """Ask a member to propose a new ring version. A sender that has lost its Paxos state cannot vote until then."""
 
     ring_version: Count
 
 
 class WatchKey(PeerMessage, frozen=True, tag=90):
-    """Ask a replica for one `KeyChanged` when it holds a newer version than `seen`."""
+    """Ask a replica to send one `KeyChanged` when its copy of `key` is newer than `seen`."""
 
     number: Count
     """The sender's number for the watch. A later message with this number replaces this one."""
@@ -68,7 +68,7 @@ class WatchKey(PeerMessage, frozen=True, tag=90):
     seen: Context | None = None
     """The version that the watcher has read. None closes the watch."""
     since_ms: Count = 0
-    """When the sender's oldest client began to wait, in Unix time. With 0, the watch does not queue behind others."""
+    """Unix time at which the sender's oldest client began to wait. Watches wake in this order; 0 skips the queue."""
 
     checks_key = True
 

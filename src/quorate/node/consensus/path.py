@@ -77,11 +77,12 @@ class ConsensusPath(OrderedPath):
             self.node.queues.do(put.key, request, put.w, put.timeout_ms, put.reply)
 
     def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
-        """Propose the waiting requests together, except those that a transaction holds up."""
+        """Propose the key's waiting requests together, except those that must wait for a transaction's lock."""
         others: list[WaitingRequest] = []
         for one in requests:
             if type(one.request) is PutRequest and one.request.origin_node is not None:
-                # This pop follows the protocol of always-writable buckets (`node.leases.origin_nodes`).
+                # Refuse a pop that was prepared for an always-writable bucket (`node.leases.origin_nodes`): the bucket
+                # now has `conflicts=none`.
                 one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
             else:
                 others.append(one)
@@ -93,7 +94,7 @@ class ConsensusPath(OrderedPath):
 
     def _new_forward(self, put: Put) -> ForwardOperation:
         node, request = self.node, request_of(put)
-        # Number the write, so that a repeat is applied once (`completions`). Transactions check outcomes themselves.
+        # Number the write, so that the register recognises a repeat (`completions`). Transaction steps need no number.
         if not request.operation and request.delivery is None and is_ordinary(request.step):
             put.request, put.reply = self.deliveries.open(
                 request, put.reply, node.storage.epochs.born, node.view.version
@@ -118,7 +119,7 @@ class RegisterGet(ExtendedGet):
         return self.on_answer(own, digest, body)
 
     def _on_slow(self, waited_ms: float, hedge_ms: float, retry_ms: float) -> None:
-        """If one replica has not voted and the others are late, stop waiting: the proposer does not need them all."""
+        """Ask the proposer instead of waiting, if one replica's copy does not count and the other replicas are late."""
         lacks_vote = len(self.answers) + len(self.awaited) < len(self.placement.read_replicas)
         silent = self.node.peers.detector.silent
         are_late = waited_ms >= retry_ms or all(member in silent for member in self.awaited)
@@ -146,7 +147,7 @@ class RegisterGet(ExtendedGet):
             record = self.node.storage.values.resolved(record)
         result = result_of(record, self.key, self.node.ports.clock.wall_ms(), True)
         if not result.siblings and result.collection is None and record is not None and holds_values(record):
-            return self._ask_proposer()  # The value has expired, which a majority has to decide.
+            return self._ask_proposer()  # Expiry is a write, so the proposer must make it.
         return self._answer(result)
 
     def _ask_proposer(self) -> int:
@@ -157,15 +158,16 @@ class RegisterGet(ExtendedGet):
 
 
 class RegisterForward(OrderedForward):
-    """Forwards a write to the proposer. A numbered write is repeated freely, because registers apply it only once."""
+    """Forwards a write to the proposer. A write with a number (`completions`) is safe to repeat at another replica."""
 
     def __init__(self, node: NodeContext, leases: Leases, put: Put) -> None:
         super().__init__(node, leases, put)
         request = request_of(put)
-        # A commit is not repeated here: another transaction could block it before its stored reply is found.
+        # A transaction's commit is never repeated here, even with a number: another transaction could block the repeat
+        # before it finds the stored reply.
         self._is_numbered = request.delivery is not None and is_ordinary(request.step)
         self._unknown = ""
-        """The reason why a target has reported an unknown outcome, if one has."""
+        """The error message of the last replica that reported an unknown outcome; empty if none has."""
 
     def _on_failure(self, failure: Failure) -> None:
         if failure.kind != "unknown" or not self._is_numbered:
@@ -195,11 +197,12 @@ class RegisterForward(OrderedForward):
         return super()._may_try_next() and not self._is_next_proposer()
 
     def _may_retry(self) -> bool:
-        """Retry if the target has stopped, even beyond the retry budget, which only protects slow replicas."""
+        """True if the write may be resent. A stopped target needs no retry budget, which only protects slow
+        replicas."""
         if self._is_numbered and self._has_target_stopped():
             return True
         if self._is_numbered and self.job.placement.spans_regions:
-            return False  # A round across regions may just be slow. A second proposer would make both fail.
+            return False  # Across regions, the proposer may just be slow. A second one would compete with it.
         return super()._may_retry()
 
     def _may_take_over(self) -> bool:
@@ -209,7 +212,7 @@ class RegisterForward(OrderedForward):
         return super()._should_take_over(is_last_third) or self._is_next_proposer()
 
     def _is_next_proposer(self) -> bool:
-        """True if the other nodes will send their repeats to this one. Two proposers would outbid each other."""
+        """True if this node is next in line as the key's proposer. Forwarding elsewhere would then create a rival."""
         node, placement = self.node, self.job.placement
         if not (self._is_numbered and placement.coordinates and self.candidates) or node.read_only_mode.reason:
             return False
@@ -218,7 +221,8 @@ class RegisterForward(OrderedForward):
         return first == own and self.job.partition not in node.bootstrap.partitions
 
     def _target_may_wait(self) -> bool:
-        """A lock request may wait at the proposer. Avoiding that node as slow would send the unlock elsewhere."""
+        """True for a lock request, which may queue at the proposer. The proposer must not be avoided as slow for that,
+        or the unlock would go to another replica."""
         step = self.request.step
         return step is not None and step.action == RESERVE
 

@@ -1,7 +1,7 @@
 """Stores this node's open Paxos promises: the ballots that it has promised but not yet accepted.
 
-A promise is written in the current commit batch, and loaded again after a restart. If one is damaged, the node counts
-as having forgotten its votes (`votes`).
+A promise is written to disk with the current batch of writes, and loaded again after a restart. If a stored promise is
+damaged, the node stops voting until it has recovered (`votes`).
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ class Promises:
             self.given[key[len(PREFIX) :]] = self._read(key, document)
         removed = engine.get(Space.META, REMOVED_KEY)
         self.removed = NO_BALLOT if removed is None else self._read(REMOVED_KEY, removed)
-        """The highest ballot of any register that this node has removed. A write that recreates a key must exceed it,
-        because another replica may still have the removed record."""
+        """The highest ballot of any `conflicts=none` record that this node has removed. A write that recreates a key
+        needs a higher ballot, because another replica may still have the removed record."""
 
     def give(self, key: bytes, ballot: Ballot) -> None:
         """Promise `ballot`, and add the promise to the current commit batch. Raises `Overloaded`."""
@@ -49,7 +49,7 @@ class Promises:
         self._commits.put_meta(PREFIX + key, sealed(msgspec.msgpack.encode(ballot)))
 
     def keep(self, key: bytes, ballot: Ballot) -> None:
-        """Close the key's promise if an accepted write with `ballot` fulfils or outranks it."""
+        """Delete the key's promise, if it is no higher than `ballot`, the ballot of a write that is being accepted."""
         given = self.given.get(key)
         if given is not None and given <= ballot:
             del self.given[key]
@@ -62,7 +62,7 @@ class Promises:
         self._commits.wait(False, no_waiter, None)
 
     def on_removed(self, ballot: Ballot) -> None:
-        """Remember the ballot of a register that the current commit batch removes."""
+        """Raise `removed` to `ballot`, the ballot of a record that is being removed."""
         if ballot > self.removed:
             self.removed = ballot
             self._commits.put_meta(REMOVED_KEY, sealed(msgspec.msgpack.encode(ballot)))

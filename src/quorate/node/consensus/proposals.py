@@ -29,15 +29,18 @@ _CONVERTING: Final = Failure("unavailable", "transactions on several keys must w
 
 
 class OwnEvents:
-    """Chooses the actor and time of each new version. Store `marker` (`dynamo.versions.actor`) with the record."""
+    """Chooses the actor (version-vector id) and timestamp of each new version that this node proposes for a key.
+
+    `marker` shows which actors this node may reuse (`dynamo.versions.actor`). Store it with the new record.
+    """
 
     __slots__ = ("_new_versions", "marker", "minted")
 
     def __init__(self, new_versions: NodeVersions, base: Record | None, held: Held) -> None:
-        """`base` is the register's latest value among a majority, and `held` is the local copy."""
+        """`base` is the key's latest value among a majority of replicas, and `held` is the local copy."""
         self._new_versions = new_versions
         self.minted: Actor = 0
-        """An actor that was created when the next write was precomputed (`node.pages.long_writes`), or 0."""
+        """The actor to use next, if one was created while a large write was computed in advance; otherwise 0."""
         self.marker = held.marker
         if base is not held.register:
             self.marker = marker_after(held, {} if base is None else base.clock)
@@ -59,7 +62,8 @@ def applied(value: RegisterValue, request: Request) -> Result | Blocked:
 def apply_once(
     node: NodeContext, ring_version: int, bucket: BucketView, key: bytes, value: RegisterValue, one: WaitingRequest
 ) -> Result | Blocked:
-    """Apply one request. If it may repeat a write that is too old to recognise, report an unknown outcome instead."""
+    """Apply one request. Return an unknown outcome instead if it may be a retry of a write that the key has
+    forgotten."""
     request = one.request
     if not isinstance(request, PutRequest):
         return applied(value, request)
@@ -74,7 +78,7 @@ def apply_once(
     if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
         return Failure("unknown", FORGOTTEN)
     if request.operation in listed and recent.has_proposed(key, request):
-        request = replace(request, repeated=True)  # HTTP clients need not flag their repeats.
+        request = replace(request, repeated=True)  # This is a retry, although an HTTP client may not say so.
     elif recent.cannot_compare(key, value.record, listed, request):
         return Failure("unknown", FORGOTTEN)
     result = applied(value, request)
@@ -84,9 +88,12 @@ def apply_once(
 
 
 def _may_have_dropped_completion(view: NodeView, ring_version: int, delivery: Delivery) -> bool:
-    if delivery.member not in view.names:  # The replies stored for a node (`completions`) are dropped when it leaves.
+    # The sender is not in this node's ring. If it has left, the replies stored for its retries (`completions`) are
+    # gone.
+    if delivery.member not in view.names:
         return delivery.attempt > 0 or ring_version > delivery.ring_version
-    # Stored replies are also lost if the bucket leaves `conflicts=none` and returns, which takes two ring versions.
+    # The replies stored for retries are also lost if the bucket leaves `conflicts=none` and returns. That takes at
+    # least two ring versions.
     if not delivery.attempt or ring_version <= delivery.ring_version + 1:
         return False
     return view.left_none_version > delivery.ring_version or view.serving_version > delivery.ring_version + 1
@@ -95,7 +102,8 @@ def _may_have_dropped_completion(view: NodeView, ring_version: int, delivery: De
 def encoded(
     view: NodeView, key: bytes, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot
 ) -> bytes:
-    """Encode the record that follows `base`. It inherits the flags of `node.transactions.traces`."""
+    """Encode `record`, the successor of `base`, with the flags that show multi-key transactions on this key
+    (`node.transactions.traces`)."""
     pending, trace = value.pending, trace_of(base)
     if pending is not None:
         trace |= trace_left_by(pending, key)

@@ -83,7 +83,7 @@ def _is_speculative(one: WaitingRequest) -> bool:
 
 
 class RegisterOperation:
-    """Runs a batch of requests on one register, and answers each of them."""
+    """Runs a batch of requests on one `conflicts=none` key, and answers each of them."""
 
     __slots__ = (
         "_attempts",
@@ -148,7 +148,7 @@ class RegisterOperation:
         self._outbid = NO_BALLOT
         """The highest ballot that a replica has reported in a refusal."""
         self._proposed: list[tuple[Dot, list[Result | Blocked]]] = []
-        """The dot and results of each earlier proposal, which may still be decided. The timeout bounds their number."""
+        """The dot and the results of each proposal made so far. Any of these proposals may still be decided."""
         self._results: list[Result | Blocked] = []
         """The result of each request if the current proposal is decided."""
         self._sent = False
@@ -156,12 +156,12 @@ class RegisterOperation:
         self._body = b""
         """The encoded record of the latest proposal."""
         self._pages: PageSet | None = None
-        """The pages of a large write that was computed in advance (`_precompute`), until they are proposed."""
+        """The pages of a large collection write that `_precompute` has prepared; None once they are proposed."""
         self._push: PagesPush | None = None
-        """The proposal's new pages, which the replicas receive before the record."""
+        """The collection pages that the proposal adds. They are sent to the replicas before the record."""
         self._precomputations = 0
         self._synced = False
-        """True if a request is a transaction step whose answer must wait until a majority has synced."""
+        """True if one of the requests is a transaction step that a majority must sync to disk before it is answered."""
         for one in requests:
             request = one.request
             if isinstance(request, PutRequest) and needs_sync(request.step):
@@ -190,7 +190,8 @@ class RegisterOperation:
             return
         self._sides = placement.sides or (placement.write_replicas,)
         others = placement.other_write_replicas
-        if bucket.converting:  # After its change of `conflicts`, a read may ask any one copy, so all must accept.
+        # While `conflicts` is being changed, every replica must accept: afterwards, a read may ask just one of them.
+        if bucket.converting:
             self._sides = tuple([(member,) for member in placement.all_replicas])
             others = tuple([member for member in placement.all_replicas if member != node.ports.number])
         if node.read_only_mode.reason:
@@ -212,7 +213,10 @@ class RegisterOperation:
             self._prepare()
 
     def _precompute(self, wanted: NeedsSteps, pages: PageSet, minted: Actor) -> None:
-        """Compute a large write in steps, and restart the operation. `minted` is a new actor created for it, or 0."""
+        """Compute a large write in steps, without blocking the event loop, and then restart this operation.
+
+        `minted` is the version-vector actor that was newly created for the write, or 0.
+        """
         node, one = self._node, self._requests[0]
         node.peers.requests.close(self._id)
         self._id, self._awaited = 0, []
@@ -261,7 +265,7 @@ class RegisterOperation:
             events.minted = pages.incremental.minted
         else:
             pages = node.storage.pages.of(self._key) if self._may_meet_elements(base) else None
-        # Requests that were already proposed together must stay together, so none of them may be precomputed.
+        # Precomputing splits the batch, so forbid it once several requests have been proposed together.
         if pages is not None:
             pages.requires_steps = self._precomputations < PRECOMPUTATIONS_MAX and (
                 not self._proposed or len(self._requests) == 1
@@ -269,7 +273,7 @@ class RegisterOperation:
         return RegisterValue(events.next, clock, self._key, base, self._bucket.ttl_ms, pages, fanout), events
 
     def _may_meet_elements(self, base: Record | None) -> bool:
-        """False if the key and all requests have only plain values, which need no pages."""
+        """True if the key or a request may involve a collection. Only collections are stored in pages."""
         for one in self._requests:
             request = one.request
             if isinstance(request, PutRequest) and (request.changes or request.step is not None):
@@ -333,7 +337,7 @@ class RegisterOperation:
         send = self._node.ports.transport.send
         number = self._id
         for member in self._others:
-            # A failed send may already have reported the member as disconnected.
+            # Check `_awaited` too: a failed send may already have removed the member, in `on_disconnected`.
             if not send(member, message) and member in self._awaited:
                 self._awaited.remove(member)
         if number == self._id:
@@ -366,7 +370,7 @@ class RegisterOperation:
         self._check_majority()
 
     def _register_in(self, message: RegisterReply) -> Register | None:
-        """Return the replica's copy, which a reply omits if it equals ours. Raises `PeerError`."""
+        """Return the replica's copy of the key. A reply omits the copy if it equals this node's. Raises `PeerError`."""
         if message.body:
             if digest_of(self._key, message.body) != message.digest:
                 raise PeerError("a peer's record of a conflicts=none key does not match its digest")
@@ -420,7 +424,9 @@ class RegisterOperation:
         ]
         decided = base is None or (ballot_of(base) != NO_BALLOT and is_majority(self._sides, voters))
         if self._synced and base is not None and ballot_of(base).ring_version != self._version:
-            decided = False  # A power failure may have erased promises from the older ring, hiding a higher proposal.
+            # Do not trust votes from an older ring: a power failure may have erased the promises that would reveal a
+            # higher proposal.
+            decided = False
         if self._ballot != NO_BALLOT:
             self._propose(base, decided)
         elif decided:
@@ -431,7 +437,10 @@ class RegisterOperation:
     # --- proposing ---
 
     def _propose(self, base: Record | None, decided: bool) -> None:
-        """Apply the requests to `base`, and answer or propose. `decided` means that clients may already see `base`."""
+        """Apply the requests to `base`, and then answer them or propose the result.
+
+        `decided` is True if a majority is known to have accepted `base`.
+        """
         if base is not None and base is not self._held.register:
             self._registers.note_operations(self._key, self._held, base)
         value, events = self._value_of(base)
@@ -439,12 +448,13 @@ class RegisterOperation:
         done = [results for dot, results in self._proposed if covers(known, *dot)]
         if not self._apply_all(value, events, done[0] if done else None):
             return
-        # After a prepare, propose even an unchanged value: replicas that have promised cannot vote until they accept.
+        # Answer now if nothing changes. After a prepare phase, an existing value is proposed even if it is unchanged,
+        # because replicas that have promised do not count for reads until they accept.
         if decided and not value.changed and (self._ballot == NO_BALLOT or value.record is None):
             self._answer()
             return
         ballot = self._ballot
-        # This node continues its own round and has not waited since checking that, so it cannot have been overtaken.
+        # True if `_begin` came straight here to continue this node's round. No other proposer can have acted since.
         continues_round = ballot == NO_BALLOT and not decided
         if ballot == NO_BALLOT:  # No prepare phase has run.
             if not value.changed:
@@ -460,7 +470,7 @@ class RegisterOperation:
         assert value.record is not None, "a value that was not decided is one"
         ballot = Ballot(ballot.ring_version, ballot.round, ballot.proposer, ballot.step + 1)
         body = encoded(self._node.view, self._key, base, value, value.record, ballot)
-        # A record with an open transaction also holds the pending write, so it may be larger.
+        # The limit is higher during a transaction, because the record then also holds the pending write.
         if len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3):
             self._fail("caller", _TOO_LARGE)
         elif self._registers.frozen and value.pending != pending_of(self._held.register):
@@ -471,7 +481,12 @@ class RegisterOperation:
             self._accept(ballot, body, value, events.marker)
 
     def _apply_all(self, value: RegisterValue, events: OwnEvents, done: list[Result | Blocked] | None) -> bool:
-        """Compute the results, unless `done` has them, and store new pages. Returns False if this attempt has ended."""
+        """Apply the requests to `value`, and store any new pages. Returns False if the operation has failed or
+        restarted.
+
+        If an earlier proposal has already applied the requests, `done` has their results, and they are not applied
+        again.
+        """
         node, marker = self._node, events.marker
         pages = node.storage.pages
         try:
@@ -494,7 +509,8 @@ class RegisterOperation:
         return True
 
     def _is_overtaken(self, ballot: Ballot) -> bool:
-        """True if the local copy or promise shows that another proposer has overtaken this ballot."""
+        """True if another proposer has changed the local copy during this operation, or was promised a higher
+        ballot."""
         try:
             held = self._registers.held(self._key)
         except StorageError:
@@ -528,7 +544,7 @@ class RegisterOperation:
             if votes and not synced:
                 self._on_own(number, True)
 
-        # The other replicas may receive the proposal before it is synced here.
+        # Write without a sync, so that the proposal is sent while this disk syncs.
         self._registers.write(key, body, ballot, self._held, marker, False, on_written, None)
         if synced:
             self._registers.sync(key, self._on_own if votes else no_waiter, number)
@@ -561,7 +577,8 @@ class RegisterOperation:
         return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
     def _retry_now(self, number: int) -> Callable[[], None]:
-        """Return a callback that restarts the operation, unless the phase `number` has ended by then."""
+        """Return a callback that restarts the operation, unless the phase with the request id `number` has ended by
+        then."""
 
         def again() -> None:
             if number == self._id and self._requests:
@@ -580,7 +597,7 @@ class RegisterOperation:
         node.ports.scheduler.call_later(OUTBID_WAIT_MS + node.peers.patience_ms(self._others), give_up)
 
     def _retry_later(self) -> None:
-        """Retry after a random delay that gives a competing proposer its two round trips."""
+        """Retry after a random delay, which gives a competing proposer time to finish its prepare and accept phases."""
         node = self._node
         self._attempts += 1
         longest_ms = min(BACKOFF_MS << self._attempts, BACKOFF_MAX_MS)

@@ -1,7 +1,8 @@
 """A Paxos acceptor's storage: the *registers* (`conflicts=none` records) that it has accepted, and its `promises`.
 
-Copies also arrive by repair and transfer, and are stored if their ballot is higher. Such a copy is not a vote while a
-promise of a still higher ballot is open: that ballot's proposer has not seen the copy, and may replace it.
+The local copy *is a vote* if it counts towards a majority. Copies also arrive by repair and transfer, and are stored if
+their ballot is higher. Such a copy is not a vote while this node has promised a still higher ballot: that ballot's
+proposer has not seen the copy, and may replace it. A node that may have forgotten votes *abstains* (`votes`).
 """
 
 from __future__ import annotations
@@ -80,14 +81,15 @@ class RegisterStore:
         self._recent = recent
         self._view = view
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
-        """Storage key → a recent register, encoded and decoded. Caching helps, as a transaction writes a key twice."""
+        """Storage key → a recent register, encoded and decoded. A transaction's second write of a key finds it here."""
         self._decoded_bytes = 0
         self.promises = Promises(engine, commits)
         self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
-        """Storage key → its number of unsynced writes. Readers wait, since a power failure could undo these."""
+        """Storage key → how many of its writes wait for a sync. Reads wait too, as a power failure could undo the
+        writes."""
         self.open: dict[bytes, Pending] = {}
-        """Storage key → its unfinished transactions. After a restart, the background scan of all records refills it."""
+        """Storage key → the state of its unfinished transactions. After a restart, a background scan refills this."""
         self.watched: Container[bytes] = ()
         self.on_watched: Callable[[bytes], None] = lambda key: None
         """Called when a `watched` key is written (`node.consensus.watches`)."""
@@ -141,7 +143,8 @@ class RegisterStore:
         return (given is None or given <= held.ballot) and not self.abstains(key)
 
     def doubts(self, key: bytes) -> bool:
-        """True if the local copy of `key` is not a vote, or cannot be read while a promise is open."""
+        """True if the local copy of `key` must not count towards a majority. The record is read only if a promise is
+        open."""
         if self.abstains(key):
             return True
         try:
@@ -150,7 +153,8 @@ class RegisterStore:
             return True
 
     def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
-        """Remove a record if it has this digest, and remember its ballot so that a new write of the key exceeds it."""
+        """Remove a record if it has this digest. Its ballot is remembered, so that the key's next write gets a higher
+        one."""
         held = self.held(key)
         if held.digest == digest:
             self.promises.on_removed(held.ballot)
@@ -185,7 +189,8 @@ class RegisterStore:
             self.on_watched(key)
 
     def note_pending(self, key: bytes, body: bytes) -> None:
-        """Update `open` and `traced` with the transactions that a newly stored register takes part in."""
+        """Note the transactions in a newly stored register: unfinished ones in `open`, and multi-key ones in
+        `traced`."""
         self._note_trace(key, body)
         try:
             pending = self._decode(key, body).pending if may_have_pending(body) else None
@@ -202,17 +207,19 @@ class RegisterStore:
             self.traced.note(key, trace)
 
     def note_operations(self, key: bytes, held: Held, register: Record) -> None:
-        """Remember the operation ids that `register` no longer lists, so that late retries can be recognised."""
+        """Remember the operation ids that `held` lists and its successor `register` drops, to recognise late
+        retries."""
         self._recent.note_register(key, operations_of(held.register), register, operations_of(register))
 
     def syncs_step(self, asked: bool) -> bool:
-        """True if this node syncs before it answers. `asked` means that the transaction step requires a sync."""
+        """True if a transaction step has `asked` for a disk sync, and `sync_transactions` is on."""
         return asked and self.syncs_transactions
 
     def syncs_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
-        """True if the write needs a sync, because `pending` shows a multi-key commit that this disk may lack.
+        """True if a write needs a sync, because its `pending` state commits a multi-key transaction that is new to this
+        disk.
 
-        Any write can bring a commit that this node has missed, and readers must not see it before it is synced.
+        Any write can carry a commit that this node has missed, and readers must not see a commit before it is synced.
         """
         if pending is None or not self.syncs_transactions:
             return False
@@ -224,11 +231,12 @@ class RegisterStore:
         )
 
     def syncs_copy(self, body: bytes) -> bool:
-        """True if a copy from repair, transfer or restore needs a sync, as it may replace a transaction's write."""
+        """True if a copy from repair, transfer or restore needs a sync, because transactions have written its key."""
         return self.syncs_transactions and (trace_in(body) != 0 or may_have_pending(body))
 
     def when_synced(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
-        """Call `callback(argument, durable)` immediately, or after the sync if a write of the key awaits one."""
+        """Call `callback(argument, durable)` once no write of the key is waiting for a sync, which may be
+        immediately."""
         if key in self.syncing:
             self._commits.wait(True, callback, argument)
         else:
@@ -273,9 +281,10 @@ class RegisterStore:
 
 
 def marker_after(held: Held, clock: VersionVector) -> int:
-    """Return the marker to store when a record with `clock` replaces the local copy (`dynamo.versions.actor`).
+    """Return the *marker* to store when a record with `clock` replaces the local copy.
 
-    The marker lets this store reuse its actors for the key. It becomes 0 unless both clocks agree about their writes.
+    A marker shows which version-vector actors this node may reuse for the key (`dynamo.versions.actor`). It is kept if
+    the old and the new clock agree about those actors' writes. Otherwise it becomes 0, which allows no reuse.
     """
     marker = held.marker
     if not marker or held.register is None:

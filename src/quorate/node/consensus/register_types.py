@@ -22,7 +22,7 @@ class Ballot(msgspec.Struct, array_like=True, frozen=True, gc=False, order=True)
     ring_version: Count = 0
     round: Count = 0
     proposer: Hash = 0
-    """The proposing member, and which start of its store this is (`node.peers.incarnations`), encoded as an actor."""
+    """The proposer's member number and the number of its latest start (`node.peers.incarnations`), packed together."""
     step: Count = 0
 
 
@@ -31,7 +31,7 @@ NO_BALLOT: Final = Ballot()
 
 
 class ForwardResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A completion record: the stored result of a forwarded write (`completions`)."""
+    """The stored result of a write that another node forwarded. A repeat of the write gets it too (`completions`)."""
 
     number: Count
     attempt: Count
@@ -40,12 +40,12 @@ class ForwardResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Sender(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The completion records of one member that forwards writes to this key."""
+    """The stored results of the writes that one member has forwarded to this key."""
 
     member: Number
     incarnation: Count
     floor: Count
-    """The member no longer waits for any write with a lower number."""
+    """The member has stopped waiting for its writes with numbers below this, so their results are dropped."""
     results: tuple[ForwardResult, ...]
 
 
@@ -54,12 +54,12 @@ class Register(Record, frozen=True):
 
     ballot: Ballot = NO_BALLOT
     operations: Annotated[tuple[Hash, ...], Meta(max_length=REGISTER_OPERATIONS_MAX)] = ()
-    """The operation ids of the last writes, to recognise repeated ones."""
+    """The operation ids of the latest writes, by which a retry is recognised."""
     refused: Operations = ()
-    """The ids of repeated writes whose condition failed. An earlier attempt that arrives late must not run."""
+    """The operation ids of retries whose condition failed. An earlier attempt with such an id must not run later."""
     senders: tuple[Sender, ...] = ()
-    """The completion records of forwarded writes."""
+    """The stored results of forwarded writes, by the member that forwarded them."""
     pending: Pending | None = None
     """The pending write and the commit decisions of unfinished transactions (`node.transactions.protocol`)."""
     trace: Trace = 0
-    """Shows that a multi-key transaction has written this key (`node.transactions.traces`)."""
+    """Flags that show whether a multi-key transaction has ever written this key (`node.transactions.traces`)."""

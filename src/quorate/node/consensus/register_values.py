@@ -1,14 +1,14 @@
 """Applies requests in order to a *register*, a `conflicts=none` key, without any IO. Proposers and transactions use it.
 
 A register has no concurrent versions, so every write replaces the whole value and has an exact outcome. Each version
-still gets a dot. An undecided proposal shares its actor with no later one, so a context matches exactly one state.
+still gets a dot. No later proposal reuses the actor of an undecided one, so a context matches exactly one state.
 
 Expiry is a write too: the first request that finds the value expired deletes it. So a node whose clock is behind cannot
 bring the value back.
 
-The register remembers the ids of recent operations. A repeat of one is answered as done, even if its condition no
-longer holds. The proposer refuses older repeats (`node.retries.recent_operations`). A refused repeat is remembered too,
-because an earlier attempt may still arrive when the condition holds.
+The register remembers the operation ids of recent writes. A retry of such a write is answered as done, even if its
+condition no longer holds. The proposer refuses older retries (`node.retries.recent_operations`). The id of a refused
+retry is remembered too, because an earlier attempt may still arrive when the condition holds.
 """
 
 from __future__ import annotations
@@ -55,9 +55,9 @@ _NO_PAGES: Final = PageSet()
 
 
 class RegisterValue:
-    """A register while requests change it. `record` is its current value.
+    """Applies requests to one register in memory. `record` is the value after the requests so far.
 
-    Requests may raise `PagesMissing` and `NeedsSteps`.
+    A request on a large collection may raise `PagesMissing` (fetch pages first) or `NeedsSteps` (compute it in steps).
     """
 
     __slots__ = (
@@ -90,7 +90,7 @@ class RegisterValue:
     ) -> None:
         """`base` is the value to start from, and `ttl_ms` is the bucket's default TTL.
 
-        `fanout` is the page fanout for a collection that grows large; with 0, collections stay unpaged.
+        A collection that grows large is split into a tree of pages with this `fanout`; with 0, it is never split.
         """
         self.pages = pages or _NO_PAGES
         self.fanout = 0 if pages is None else fanout
@@ -136,7 +136,8 @@ class RegisterValue:
             self._write(b"", "", TOMBSTONE, 0)
 
     def senders(self, members: Container[int]) -> tuple[Sender, ...]:
-        """Return the replies to forwarded writes (`completions`) to store with the register, for these members."""
+        """Return the replies that the register must store for retries of forwarded writes, only for senders in
+        `members`."""
         return self._senders if self._completions is None else self._completions.stored(members)
 
     def apply(self, request: Request) -> Result:
@@ -189,7 +190,8 @@ class RegisterValue:
         if operation in self.refused:
             return self._refused()
         done = done_before(record, request)
-        if done is not None and not record.elements:  # Elements would mean that the key has changed since.
+        # A record with collection elements has changed since that write, so it is handled below.
+        if done is not None and not record.elements:
             return self._done()
         if done is not None or operation in self.operations or has_ended(record, operation):
             if done is None and not request.repeated:
@@ -221,7 +223,8 @@ class RegisterValue:
         seen = context_of(self.record)
         actor, time = self.next_event(self.record)
         record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
-        if has_long_list(record):  # The list of retried writes is left from when the bucket was always writable.
+        # Shorten the list of retried writes that remains from when the bucket was always writable.
+        if has_long_list(record):
             record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.elements)
         self.record = shortened(record)
         self.dot = (actor, self.record.clock[actor])
@@ -277,14 +280,17 @@ class RegisterValue:
 
 
 def _is_a_clients(request: Request) -> bool:
-    """False for a no-op write from `settling`. Any replica may send one, so its clock must not expire the key."""
+    """False for the no-op write that clears a stale Paxos promise (`settling`); True for all other requests.
+
+    Any replica may send that write, so it must not expire the key by that replica's clock.
+    """
     return not isinstance(request, PutRequest) or not request.repeated or bool(request.operation)
 
 
 def _outdated(context: Context) -> Context:
-    """Return a context that does not match the current value, for a writer that has not seen that value.
+    """Return a changed `context` that no longer matches the key, for a retried write whose value has been replaced.
 
-    Its time is 0, because clients derive lock tokens from the time and must not get the current holder's.
+    Its time is 0, because clients derive lock tokens from the time and must not get the current lock holder's token.
     """
     actor, counter = next(iter(context.clock.items()))
     clock = {**context.clock, actor: counter - 1}
@@ -294,7 +300,7 @@ def _outdated(context: Context) -> Context:
 
 
 def _may_expire(before: GetResult, expiry_ms: int, conditions: int) -> bool:
-    """True if the NX, XX, GT and LT conditions allow the new expiry. No expiry counts as later than any other."""
+    """True if the NX, XX, GT and LT conditions allow the new expiry. A key without a TTL counts as expiring last."""
     found = before.collection or before.siblings[-1]
     now = found.expiry_ms or 1 << 62
     return not (

@@ -42,16 +42,16 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode
 
 _WITH_TRACE: Final = 0x90 + len(Register.__struct_fields__)
-"""The first msgpack byte of a register with all its fields. Its last byte is then `Register.trace`."""
+"""The first msgpack byte of a register that is encoded with all its fields. Its last byte is then `Register.trace`."""
 _WITH_PENDING: Final = _WITH_TRACE - 1
 _HAS_PENDING: Final = 4
-"""A bit in the last byte that shows, without decoding, that the register has an unfinished transaction."""
+"""A bit in an encoded register's last byte. It shows, without decoding, that a transaction on the key is unfinished."""
 
 Merge = Callable[[Record, Record], Record]
-"""Merges two records: `sync`, or a variant of it that can read pages."""
+"""Merges two records by their version vectors: `sync`, or a variant that can read the pages of large collections."""
 
 ROUND_MAX: Final = 1 << 48
-"""A bound on rounds that no proposer reaches by counting. Each ring version starts again at round 1."""
+"""The highest valid round of a ballot. It is out of reach, because each ring version starts again at round 1."""
 CLOCK_ENTRIES_MAX: Final = 64
 
 
@@ -80,9 +80,10 @@ def encode_register(
 
 
 def shortened(record: Record) -> Record:
-    """Drop the oldest actors from a clock that has too many. A register never merges, so it does not need them.
+    """Drop the oldest actors from a version vector that has too many. Registers are never merged, so this is safe.
 
-    Each member's newest actors stay, because its proposer may still look for the dot of an interrupted write.
+    Each member's newest actors stay: a proposer looks for its own dot to learn whether an interrupted write was
+    decided.
     """
     clock = record.clock
     if len(clock) <= CLOCK_ENTRIES_MAX:
@@ -92,7 +93,7 @@ def shortened(record: Record) -> Record:
         if isinstance(element.value, Paged):
             standing.update([writer[0] for writer in element.value.writers])
     later: dict[int, int] = {}
-    """Member → how many of its actors are newer than the current one."""
+    """Member → how many of its actors the loop below has passed, newest first."""
     places: list[tuple[int, Actor]] = []
     for actor in sorted(clock, reverse=True):
         member = member_of(actor)
@@ -137,7 +138,8 @@ def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
 
 
 def _counting(registers: Sequence[Record]) -> Sequence[Record]:
-    """Return the copy with the highest ballot, or else the copies without a ballot that must be merged."""
+    """Return the copies that determine the key's state: the one with the highest ballot, or newer ones without a
+    ballot."""
     found = max(registers, key=ballot_of)
     if ballot_of(found) == NO_BALLOT:
         return registers
@@ -147,8 +149,8 @@ def _counting(registers: Sequence[Record]) -> Sequence[Record]:
 def is_later(one: Record, other: Record) -> bool:
     """True if `one` replaces `other`, another copy of the same key.
 
-    A record without a ballot is older than a register, unless it descends from that register. Then the bucket was
-    always writable for a while in between.
+    A record without a ballot is normally the older one. It is newer if its version vector descends from the register's:
+    it was then written later, while the bucket was always writable.
     """
     ballot, other_ballot = ballot_of(one), ballot_of(other)
     if NO_BALLOT in (ballot, other_ballot) and ballot != other_ballot:
@@ -223,7 +225,10 @@ def is_being_written(body: bytes) -> bool:
 
 
 class Majority:
-    """Counts agreeing replicas until they are a majority: of both the old and new replicas, if the partition moves."""
+    """Counts agreeing replicas until they are a majority.
+
+    A moving partition needs a majority of its old replicas and a majority of its new ones.
+    """
 
     __slots__ = ("_agreed", "_sides")
 

@@ -1,8 +1,8 @@
 """Finishes writes of `conflicts=none` keys that were interrupted between the prepare and accept phases of Paxos.
 
 A replica that has promised a ballot does not count for reads until it accepts a write, so reads of the key are slow.
-Each node therefore proposes a harmless write for its own stale promises. It cannot wait for the next writer: if only
-this node has promised the ballot, the others can continue below it forever.
+Each node therefore *ends* its stale promises by proposing a write that changes nothing. It cannot wait for the next
+writer: if only this node has promised the ballot, the other replicas can continue with lower ballots forever.
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ class Settling:
                 continue
             if not _is_here(view, key):
                 if ballot.ring_version < view.version:
-                    self._promises.drop(key)  # Any future proposal for this key has a higher ballot.
+                    # Safe: future proposals have a newer ring version, and so a higher ballot.
+                    self._promises.drop(key)
             elif ended < ENDED_AT_ONCE_MAX and not view.is_retired(key):
                 ended += 1
                 self._ports.count("register_writes_ended")
@@ -63,12 +64,13 @@ class Settling:
             is_there = self._node.storage.registers.held(key).register is not None
         except (StorageError, Overloaded):
             is_there = False
-        if is_there:  # `IF_ABSENT` could delete a key that has expired only by this node's clock.
+        # Use a condition that always fails. `IF_ABSENT` could delete a key that has expired only by this node's clock.
+        if is_there:
             return PutRequest(bucket, name, delete=True, context=_NEVER, condition=IF_UNCHANGED, repeated=True)
         return PutRequest(bucket, name, delete=True, condition=IF_ABSENT, repeated=True)
 
 
 def _is_here(view: NodeView, key: bytes) -> bool:
-    """True if `key` is still a register, and this node is still one of its replicas."""
+    """True if `key` is still in a `conflicts=none` bucket, and this node is still one of its replicas."""
     bucket = view.bucket_of(key)
     return bucket.serialised and bucket.placement_of(key).coordinates and not view.discards(key)

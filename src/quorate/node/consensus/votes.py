@@ -1,8 +1,8 @@
-"""Stops a node from voting on registers while it may have forgotten its promises or accepted values.
+"""Stops a node from voting on *registers* (`conflicts=none` keys) while it may have forgotten its Paxos state.
 
 A node forgets votes if its disk is lost or restored, if the power fails before a sync, or if a record or promise is
 damaged. Syncing every vote would not help: a recent snapshot of a running node looks exactly like a disk after a power
-failure. Asking the peers would not either: only its proposer knows about a promise that was in flight.
+failure. Asking the peers would not help either: only its proposer knows about a promise that was in flight.
 
 So the node *abstains* until two things have happened, in this order:
 
@@ -10,9 +10,9 @@ So the node *abstains* until two things have happened, in this order:
    together, so the forgotten ones are void. The node requests a new version if necessary.
 2. The node has bootstrapped again: it has compared each partition with enough replicas to have every decided value.
 
-A store that may be an older copy of itself also abstains until its peers have confirmed it. If several replicas have
-lost their disks, they keep abstaining where they could show half a transaction (`node.transactions.emptied_check`). The
-founders of a new cluster have nothing to forget.
+A store that may have been restored from a backup also abstains, until its peers have ruled that out. If several
+replicas have lost their disks, they keep abstaining where they could show half a transaction
+(`node.transactions.emptied_check`). The founders of a new cluster have nothing to forget.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class RegisterVotes:
             raw = opened(noted)
             self._forgotten = _EVERY_VERSION if raw is None else msgspec.msgpack.decode(raw, type=int)
         self._damaged: dict[int, bool] | None = None
-        """The partitions with damaged records, if only these need to bootstrap again; otherwise None."""
+        """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
         self._promises = storage.registers.promises
         self._withheld = storage.withheld
         self._emptied = storage.emptied
@@ -94,7 +94,8 @@ class RegisterVotes:
         """Begin to abstain if this store may have lost writes. Raises `StorageError`."""
         engine = self._ports.engine
         lost_memory = self._rings.chain.memory is Memory.LOST
-        # Detached stores were copied at different moments, so only an empty store can belong to a new cluster.
+        # Only an empty store counts as new. Stores with data that form a new cluster were copied at different moments,
+        # so they may disagree.
         self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
         if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
             self._emptied.begin()
@@ -151,7 +152,7 @@ class RegisterVotes:
         return self._may_be_new and self._rings.founded
 
     def _note(self, version: int | None) -> None:
-        """Store the newest ring version with forgotten votes. After a `StorageError`, the node still abstains."""
+        """Persist `version` as `_forgotten`. If this raises `StorageError`, the node keeps abstaining."""
         if version == _EVERY_VERSION:
             self._forgotten = version
         document = None if version is None else sealed(msgspec.msgpack.encode(version))
@@ -187,7 +188,7 @@ class RegisterVotes:
             self._renew(version)
 
     def _renew(self, version: int) -> None:
-        """Propose a new ring version. If this node cannot, ask the usable members in rotation."""
+        """Propose a new ring version. If that fails, ask another member to propose it, a different one each time."""
         now_ms = self._ports.clock.monotonic_ms()
         if now_ms - self._asked_ms < RENEWAL_INTERVAL_MS:
             return

@@ -1,13 +1,13 @@
 """Wakes the nodes whose clients wait for a key of a `conflicts=none` bucket to change.
 
-A node sends its watch to the key's first usable replica, which proposes the writes. The watch names the version that
-the node has read, so a write between the read and the watch is not missed.
+A node sends a *watch*, a request to be woken, to the key's first usable replica, which proposes the writes. The watch
+names the version that the node has read, so a write between the read and the watch is not missed.
 
-The replica wakes one watch at a time, starting with the oldest client. It wakes the next when that node watches again
-or closes its watch. So clients of different nodes are served in order of arrival, and do not race.
+The replica wakes one watch at a time, starting with the oldest client. It wakes the next when the woken node renews or
+closes its watch. So clients of different nodes are served in order of arrival, and do not race.
 
-Watches live only in memory, and their messages are not repeated. A watcher therefore also reads the key every
-`WATCH_RENEWAL_MS`: a lost watch costs time, never an element.
+Watches live only in memory, and their messages are not repeated. A watching node therefore also reads the key every
+`WATCH_RENEWAL_MS`, so a lost watch only delays its client.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from quorate.node.transactions.intent_types import KeyName
 _KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
 """A replica drops a watch that was not renewed for this long."""
 _Id = tuple[int, int]
-"""The watching member, and its number for the watch."""
+"""Identifies a watch: the watching member, and the number that this member gave the watch."""
 
 
 class Watches:
@@ -76,7 +76,7 @@ class Watches:
 
 
 class _Watch:
-    """Implements `node.transactions.protocol.Watch`."""
+    """One watch that this node has opened. Implements `node.transactions.protocol.Watch`."""
 
     def __init__(self, watches: Watches, number: int, key: KeyName, wake: Callable[[], None]) -> None:
         self._watches = watches
@@ -136,7 +136,7 @@ class _Watchers:
                 del self._entries[key]
 
     def _check_soon(self, key: bytes) -> None:
-        """Check the key's watches after the current commit batch, so that a woken client can read the write."""
+        """Check the key's watches once the queued writes are stored, so that a woken client can read the new value."""
         if key in self._entries and key not in self._due:
             self._due.add(key)
             self._node.storage.commits.wait(False, self._check, key)
@@ -184,7 +184,7 @@ class _Watchers:
             self._ports.scheduler.call_later(_KEPT_MS, self._sweep)
 
     def _sweep(self) -> None:
-        """Drop the watches of nodes that have stopped."""
+        """Drop the watches that were not renewed in time, as their nodes have probably stopped."""
         self._sweeps = False
         oldest_ms = self._ports.clock.monotonic_ms() - _KEPT_MS
         for key, entries in list(self._entries.items()):

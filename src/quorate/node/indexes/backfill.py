@@ -1,7 +1,7 @@
 """The *backfill* indexes records that are older than their index, and removes the rows of dropped indexes.
 
 A *build* is this node's copy of one index. Each step reads records and writes their rows in one iteration of the event
-loop, so no other write comes in between. A record that is still in the commit queue gets its rows with its batch.
+loop, so no other write comes in between. A record that is still queued for writing is indexed when it is written.
 """
 
 from __future__ import annotations
@@ -62,7 +62,8 @@ class Backfill:
         self._running = False
 
     async def _round(self) -> bool:
-        """Advance all builds in turn, so that a large bucket does not delay a small one. If False, retry later."""
+        """Advance all builds in turn, so that a large bucket does not delay a small one. Returns False to retry
+        later."""
         failed: list[Build] = []
         while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:
             for build in builds:
@@ -102,8 +103,10 @@ class Backfill:
             log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))
 
     def _walk(self, build: Build) -> Iterator[tuple[bytes, bytes | None]]:
-        """Yield the bucket's records from the build's position on. Each partition first yields (position, None), so
-        that empty partitions count as work too."""
+        """Yield (storage key, record) for the bucket's records, from where the build has stopped.
+
+        Each partition starts with an extra (position, None), so that empty partitions count towards a step's limit too.
+        """
         partitions = self._node.view.ring.partitions
         for partition in range(build.partitions_done(partitions), partitions):
             yield max(build.position, partition.to_bytes(2, "big")), None
@@ -113,7 +116,8 @@ class Backfill:
                     yield from self._ports.engine.scan(Space.DATA, begin, end)
 
     async def _remove_abandoned(self) -> bool:
-        """Delete the rows of dropped builds, until a new build needs work. False if the node must not write."""
+        """Delete the rows of dropped indexes, but stop early if `wake` is called. Returns False if the node must not
+        write."""
         start = ROWS
         while not self._again and (row := self._first_row(start)):
             prefix = row[: len(ROWS) + BUILD_BYTES]

@@ -1,7 +1,7 @@
 """A *build* is this node's local copy of one index or change feed.
 
-Its rows are in the META space, which backups and hash trees leave out, and begin with the build's number. To rebuild an
-index, a node takes a new number, and removes the old number's rows in the background.
+Its rows are in the engine's META space, which backups and hash trees leave out. Their keys begin with the build's
+number. To rebuild an index, a node takes a new number, and removes the old number's rows in the background.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Build:
         return b"%be%c%b" % (self.prefix, len(stored_bucket), stored_bucket)
 
     def row_of(self, key: bytes) -> bytes:
-        """The key of the row that lists a record's current entries."""
+        """The key of the row that lists the current index entries of the record with this storage key."""
         return self.prefix + b"t" + key
 
 

@@ -1,4 +1,4 @@
-"""Checks that the replicas that answered a query together hold every write that a get would see."""
+"""Checks that the replicas that answered an index query together hold every write that a get would see."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from quorate.node.listing.scanner import Scanner
 
 
 def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, asked: Iterable[int]) -> list[int]:
-    """The partitions in `asked` for which this replica has, and has indexed, all records of the bucket `stored`."""
+    """The partitions in `asked` in which this replica has stored and indexed every record of the bucket `stored`."""
     bucket, bootstrap = node.view.bucket(stored), node.bootstrap
     placements, done = bucket.placements, build.partitions_done(node.view.ring.partitions)
 
@@ -21,7 +21,7 @@ def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, a
         return bootstrap.may_lack_keys(partition, bucket.scheme) or scanner.abstains(partition, stored)
 
     found = [partition for partition in asked if partition < done and placements[partition].stores]
-    # All partitions that are not bootstrapping give the same answer, so check only one of them.
+    # `may_lack` gives the same answer for all partitions that are not bootstrapping, so check only one of them.
     filled = next((partition for partition in found if partition not in bootstrap.partitions), None)
     if filled is not None and may_lack(filled):
         return []
@@ -35,7 +35,10 @@ def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, a
 def uncovered(
     node: NodeContext, name: bytes, wanted: range, answers: Answers, building: str, needs_all: bool = False
 ) -> Failure | None:
-    """A failure if too few replicas answered for some partition. `building` is its text if an index is unfinished."""
+    """Return a failure if too few replicas answered for some partition, and otherwise None.
+
+    `building` is the error message to use if a replica is still building the index.
+    """
     bucket = node.view.bucket(name)
     listed = {member: set(answer.partitions) for member, answer in answers.items()}
     for partition in wanted:

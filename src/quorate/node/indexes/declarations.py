@@ -1,7 +1,7 @@
 """The declarations of a bucket's indexes. They are part of the ring, and each replica derives the entries itself.
 
-Like its properties, a bucket's indexes belong to its name. They also cover the keys that a load is staging or that are
-kept for a rollback (`node.buckets.bucket_epochs`), so neither needs a new scan.
+Indexes belong to a bucket's name, not to its current contents. So they also cover the keys that a bulk load is still
+writing, and old keys kept for a rollback (`node.buckets.bucket_epochs`). Switching to either needs no new scan.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ _Name = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
 class Index(msgspec.Struct, frozen=True, array_like=True):
     name: _Name
     field: _Name = ""
-    """A hash's field, or a field of a JSON object. In JSON, dots lead into nested objects."""
+    """The field to index, in a Redis hash or a JSON object. In JSON, dots lead into nested objects."""
     type: IndexType = "text"
     attributes: Annotated[tuple[tuple[_Name, _Name], ...], Meta(max_length=ATTRIBUTES_MAX)] = ()
     """For a DynamoDB table, the names and types of the indexed attributes. `field` is then empty."""
     id: Hash = 0
-    """A number that differs each time that the index is created."""
+    """Identifies the index. An index that is dropped and created again gets a new id."""
     is_feed: bool = False
     """True for a change feed, which is stored as a hidden index of keys by their last change."""
 
@@ -91,7 +91,8 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
     kept = {index.name: index for index in table.get(bucket, ()) if index.name not in change.drop}
     for index in change.create:
         index.check()
-        # After a forced change, two rings can have the same version, so the definition is part of the id.
+        # Hash the definition too, not only the ring version: after `quorate force`, two rings can have the same
+        # version.
         number = xxh3_64_intdigest(msgspec.msgpack.encode((version, bucket, index)))
         if not kept.setdefault(index.name, replace(index, id=number)).is_like(index):
             raise CallerError(f"index '{index.name}' exists with another field or type. Drop it first")

@@ -1,16 +1,18 @@
 """This replica's index entries. They are derived from its own records, and are written in the same batch.
 
 So repair, hints, transfers, restores and the removal of tombstones maintain the indexes without knowing about them. A
-build (`builds`) has these rows:
+*build* is this node's copy of one index, and a *term* is an encoded value under which a key is indexed. A build has
+these rows:
 
     "e"  stored bucket  term  key    → partition, length of the term
     "t"  storage key                 → the key's terms
     "x"                              → the latest time at which entries of expired keys were deleted
 
-The second kind shows which entries a write replaces, even if the old record is damaged. A change feed is a build too,
-with other rows (`feed_list`).
+A "t" row shows which entries a write replaces, even if the old record is damaged. A change feed is a build too, with
+other rows (`feed_list`).
 
-Invariant: while a build's state is stored, every write to the bucket updates its rows, or moves its backfill back.
+Invariant: every write updates the rows of its bucket's builds, or rewinds their background scan (`backfill`) to its
+key.
 """
 
 from __future__ import annotations
@@ -60,7 +62,8 @@ _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
 
 
 class IndexEntries:
-    """Maintains and lists all index entries. Create it before any record is written. It may raise `StorageError`."""
+    """Maintains and lists all index entries. Create it before any record is written. Methods may raise
+    `StorageError`."""
 
     def __init__(
         self, ports: Ports, view: NodeView, storage: NodeStorage, on_disk_failed: Callable[[StorageError], None]
@@ -81,7 +84,7 @@ class IndexEntries:
 
     def _load(self) -> None:
         declared = {state_key(index.id): (bucket, index) for bucket, index in self._each_declared()}
-        # A store that was rebuilt after damage may lack any row.
+        # If the store was rebuilt after damage, any row may be missing. All indexes are then built again.
         is_whole = self._engine.report.witness != Witness.DISAGREES
         removals: list[WriteOperation] = []
         for key, stored in self._engine.scan(Space.META, STATES, prefix_end(STATES)):
@@ -128,7 +131,7 @@ class IndexEntries:
             raise
 
     def _derive(self, written: Sequence[tuple[bytes, bytes | None]]) -> list[WriteOperation]:
-        """The writes of index rows that belong in the same batch as these records. It never raises."""
+        """Return the index writes to add to the batch that stores these records. This never raises."""
         batch: list[WriteOperation] = []
         for key, stored in written:
             builds = self._of_bucket.get(bucket_name(key[3 : 3 + key[2]]))
@@ -154,7 +157,7 @@ class IndexEntries:
                 batch += build.changes(key, record) if isinstance(build, Feed) else ()
         except StorageError:
             raise
-        except Exception as error:  # A bug here must stop only the index, and not the batch that holds the record.
+        except Exception as error:  # Even after a bug, only indexing may fail: the record must still be written.
             raise StorageError(f"its entries cannot be computed: {error!r}") from error
         return batch
 
@@ -183,7 +186,8 @@ class IndexEntries:
         batch: list[WriteOperation] = []
         for build, row, old, found in zip(builds, rows, self._engine.get_many(Space.META, rows), possible, strict=True):
             terms = {term for term in found if len(term) <= TERM_BYTES_MAX}
-            # If the row is damaged, the old entries stay behind. Queries discard them.
+            # A damaged row counts as empty, so the key's old entries are not deleted. That is safe: queries check each
+            # key.
             before = _decode_terms(raw) if old is not None and (raw := opened(old)) else set()
             if terms != before:
                 prefix = build.entries_prefix(bucket)
@@ -199,8 +203,8 @@ class IndexEntries:
     def without_expired(self, build: Build, bucket: bytes, entries: list[Entry]) -> list[Entry]:
         """Delete the entries of keys that have expired, so that later queries need not read them, and return the rest.
 
-        Expiry writes nothing, so nothing else removes these entries before their records are collected. If a key is
-        written again, or its TTL was extended at another replica, its new record gets new entries.
+        A key expires without a write, so its entries would otherwise stay until its record is garbage-collected. If the
+        key is written again, or its TTL was extended at another replica, its new record gets new entries.
         """
         now_ms, partitions = self._ports.clock.wall_ms(), self._view.ring.partitions
         batch: list[WriteOperation] = []
@@ -225,7 +229,8 @@ class IndexEntries:
         return int.from_bytes((stored and opened(stored)) or b"", "big")
 
     def rebuild_if_clock_was_ahead(self, build: Build) -> None:
-        """Restart the backfill if `without_expired` ran with a clock far ahead, and so took live keys for expired."""
+        """Index all records again if the clock was far ahead when `without_expired` ran: it may have dropped live
+        keys."""
         if self._pruned_ms(build) > self._ports.clock.wall_ms() + self._ports.options.clock_skew_max_ms:
             self.write([(Space.META, build.prefix + b"x", None), build.moved_to(b"")])
             self.on_work()
@@ -233,8 +238,10 @@ class IndexEntries:
     def listed(
         self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0
     ) -> tuple[list[Entry], bytes]:
-        """List the first entries of these partitions in `span`, including those removed in the last `removed_ms`. Also
-        returns the last position that was examined, which is empty if the span has no more entries."""
+        """Return the first entries of these partitions in `span`, and the last position that was examined.
+
+        The position is empty if the span has no more entries. Entries removed in the last `removed_ms` are included.
+        """
         self._storage.commits.flush()
         prefix = build.entries_prefix(bucket)
         begin, end = prefix + span.begin, prefix + span.end if span.end else prefix_end(prefix)
@@ -242,7 +249,7 @@ class IndexEntries:
         place, size_bytes = b"", 0
         rows = self._engine.scan(Space.META, begin, end, span.reverse) if begin < end else iter(())
         if removed_ms:
-            # One entry makes the query read the key, so list only each key's first removed entry in the span.
+            # Add only the first removed entry of each key. One entry is enough to make the query read that key.
             removed = sorted(self.removals.between(begin, end, removed_ms), reverse=not span.reverse)
             first = {row[len(prefix) + _ENTRY.unpack(value)[1] :]: (row, value) for row, value in removed}
             rows = merge(rows, sorted(first.values(), reverse=span.reverse), reverse=span.reverse)

@@ -1,12 +1,13 @@
-"""This replica's list for a change feed: an index of keys by the sequence number of their last change.
+"""This replica's list for a change feed: an index of keys by the sequence number of their last change. Its rows are:
 
     "e"  stored bucket  number     → the entry
     "t"  storage key               → the entry's number, a hash of the record, and the timer
-    "x"  Unix time  storage key    → a timer: the value expires then, or the entry of a removed record does
+    "x"  Unix time  storage key    → a *timer*: then the value expires, or a removed record's entry is deleted
     "h"                            → the last number, and the number at which each recent run of the node ended
 
-A key has one entry, so the list grows with the bucket and not with its writes. An entry outlives its record by the time
-that tombstones are kept (`grace`), because a tombstone that arrives late may be removed soon after.
+A key has one entry, so the list grows with the bucket and not with its writes. After a record is removed, its entry
+stays for as long as tombstones are kept (`grace`). Otherwise readers could miss a delete whose tombstone arrived late
+and was removed soon after.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from quorate.node.versions.results import got
 from quorate.storage.documents import load_whole, sealed
 
 RUNS_KEPT: Final = 8
-"""A feed remembers its last number for this many restarts. An older cursor reads the list from the beginning."""
+"""A feed can resume cursors from this many earlier runs of the node. An older cursor reads the list from the start."""
 LISTED_BYTES_MAX: Final = MIB
 _REMOVED: Final = 0
 
@@ -67,7 +68,7 @@ class Feed(Build):
         self._run = int.from_bytes(new_number(ports, index), "big")
         self._last = ends[-1][1] if ends else 0
         self.due_ms = 0
-        """A lower bound on the time of the next timer."""
+        """No timer is due before this Unix time."""
         ports.engine.write([self._head()])
 
     def _head(self) -> WriteOperation:
@@ -117,7 +118,8 @@ class Feed(Build):
         self.due_ms = COUNT_MAX
 
     def listed(self, bucket: bytes, after: Position, limit: int) -> FeedList:
-        """The entries of the bucket with this stored name after a position. Flush the commit queue first."""
+        """Return up to `limit` entries of `bucket` that follow `after`. The caller must first flush the queued
+        writes."""
         start = min(after.number, self._last if after.run == self._run else self._ends.get(after.run, 0))
         prefix = self.entries_prefix(bucket)
         entries: list[FeedEntry] = []

@@ -34,7 +34,8 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """A reader's position in one member's list."""
 
     run: Hash = 0
-    """Identifies one start of the member, which may reuse entry numbers that it lost in a crash."""
+    """Identifies the run of the member, from one start to the next. After a crash, a new run may reuse entry
+    numbers."""
     number: Count = 0
     """The number of the last entry that was read."""
 
@@ -69,7 +70,7 @@ class FeedList(NamedTuple):
 
     entries: Sequence[FeedEntry]
     end: Position
-    """The position after these entries."""
+    """The position from which to read next."""
     more: bool
 
 
@@ -90,7 +91,7 @@ def decode_cursor(text: str) -> Cursor:
 
 
 def advanced(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes], now_ms: int) -> tuple[Cursor, bool]:
-    """The cursor after the keys in `read` were delivered, and whether more entries are waiting."""
+    """Return the cursor after the reader has received the keys in `read`, and whether more entries are waiting."""
     positions, complete_ms, more = dict(cursor.positions), now_ms, False
     for member, listed in lists.items():
         unread = next((entry for entry in listed.entries if entry.key not in read), None)
@@ -101,7 +102,7 @@ def advanced(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes], now_m
 
 
 class Repeats:
-    """Remembers hashes of recently delivered states, so that a reader can skip the copies in other replicas' lists."""
+    """Remembers a hash of each recently delivered key and value, to skip the same change in other replicas' lists."""
 
     def __init__(self) -> None:
         self._states: dict[bytes, bytes] = {}

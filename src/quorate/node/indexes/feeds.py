@@ -1,7 +1,7 @@
 """Collects each member's list of changed keys for a change feed, and adds keys to this node's lists when they expire.
 
-Every reachable member is asked for all its entries, even members in other regions, and for partitions that it is still
-receiving. So a cursor means the same at every node and under every ring.
+Every reachable member is asked, even in other regions. Each returns all its entries, even for partitions that it is
+still receiving. So a cursor means the same at every node and under every ring.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class Feeds:
         return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
 
     def on_ring(self) -> None:
-        """Start the timer task if the ring declares a feed. It ends when there is none."""
+        """Start the task that lists expired keys, if the ring declares a feed. The task ends when no feed is left."""
         if not self._running and self._feeds():
             self._running = True
             run(self._run_timers(), lambda _: None)
@@ -123,7 +123,11 @@ class Feeds:
         return is_declared and not self._stopped and not self._node.read_only_mode.reason
 
     def _fire(self, feed: Feed) -> int:
-        """Update the entries of some keys whose timers are due, and return their number. Raises `StorageError`."""
+        """Update the feed for some keys that have expired or whose entries are due for deletion, and return their
+        number.
+
+        Raises `StorageError`.
+        """
         batch: list[WriteOperation] = []
         keys: dict[bytes, None] = {}
         size_bytes, now_ms = 0, self._ports.clock.wall_ms()
@@ -136,6 +140,7 @@ class Feeds:
             if size_bytes >= SCAN_CHUNK_BYTES:
                 break
         if batch:
-            feed.due_ms = min(feed.due_ms, now_ms)  # This batch may add timers that `due_timers` has not seen.
+            # Lower the bound: this batch may add timers that are due before `due_ms`.
+            feed.due_ms = min(feed.due_ms, now_ms)
             self._entries.write(batch)
         return len(keys)

@@ -41,9 +41,9 @@ def escaped(part: bytes) -> bytes:
 
 
 def term_of(item: Mapping[str, Any], attributes: Iterable[tuple[str, str]]) -> bytes | None:
-    """The item's *term*, its sort key in an index on these (name, type) pairs, or None if it lacks one of them.
+    """The item's sort key in an index on these (name, type) pairs, or None if the item lacks one of the attributes.
 
-    No term is a prefix of another one, so a term followed by the item's key sorts by term first.
+    No sort key is a prefix of another, so appending the item's key does not change their order.
     """
     term = b""
     for name, kind in attributes:

@@ -1,10 +1,10 @@
 """Collects the entries in a range of an index from the replicas of all partitions.
 
 Each member has one ordered list for all its partitions, so a query costs it one seek. Every reachable replica is asked,
-and r of each partition must answer. So the entries include those of every write that a get would see.
+and r replicas of each partition must answer. So the entries include those of every write that a get would see.
 
-Asking only r replicas would reach nearly as many members, and one of them may have replaced a decided value with a
-proposal that is later lost.
+Asking only r replicas would reach nearly as many members. It could also miss a key, because a replica may have replaced
+a decided value with a Paxos proposal that is later lost.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from quorate.node.membership.current_ring import CurrentRing
 ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20
 SPARE_ENTRIES: Final = 16
-"""A member lists its expected share of a page, plus this many entries."""
+"""Each member is asked for this many entries beyond its proportional share of a page."""
 REMOVALS_LEVEL: Final = 10
-"""The feature level from which replicas list the entries that they have recently removed."""
+"""The cluster's feature level from which replicas can also list recently removed entries (`removals`)."""
 PRUNED_MAX: Final = 256
-"""Maximum entries in a reply for which the replica also checks whether the keys have expired."""
+"""Maximum entries in a reply if the replica also checks them for expired keys, which costs one read each."""
 BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
 
 
@@ -59,7 +59,8 @@ class Lookup:
         limit_ms = request.timeout_ms or self._ports.options.request_timeout_ms
         ends_ms, removed_ms = clock.monotonic_ms() + limit_ms, 0
         if request.age_ms and self._view.level >= REMOVALS_LEVEL:
-            # A replica can answer at any time until the request times out.
+            # Ask for the entries removed since the page's first request. Add the timeout, as a replica may answer that
+            # late.
             removed_ms = int(request.age_ms + limit_ms + self._peers.patience_ms(self._view.other_numbers))
         for _ in range(ATTEMPTS_MAX):
             version = self._view.version
@@ -133,14 +134,16 @@ class Lookup:
         if build is None or not self._view.serves or self._node.read_only_mode.broken:
             return IndexReply(question.id, Status.NOT_READY)
         try:
-            # Flush first: if a queued record cannot be indexed, its partition no longer counts as complete.
+            # Flush before calling `complete`: if a queued record cannot be indexed, its partition is no longer
+            # complete.
             self._node.storage.commits.flush()
             if not build.index.attributes:
                 self._entries.rebuild_if_clock_was_ahead(build)
             partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
             if question.removed_ms and not self._entries.removals.reaches_back(question.removed_ms):
                 return IndexReply(question.id, Status.NOT_READY)
-            # A query usually asks again because keys have expired, so check now. DynamoDB items never do.
+            # Delete the entries of expired keys on a follow-up request (`removed_ms` is set), since such keys are the
+            # usual reason for one. DynamoDB indexes skip this.
             prunes = question.removed_ms and not build.index.attributes and not self._node.read_only_mode.reason
             limit = min(question.limit, PRUNED_MAX) if prunes else question.limit
             entries, upto = self._entries.listed(

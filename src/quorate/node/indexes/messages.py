@@ -40,7 +40,7 @@ class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
     span: IndexRange
     limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
     removed_ms: Count = 0
-    """Also list the entries removed up to this long ago (`removals`). Always 0 below feature level `REMOVALS_LEVEL`."""
+    """Also list the entries removed up to this long ago (`removals`). Always 0 while older releases may be running."""
 
     replies = (IndexReply,)
 
@@ -60,7 +60,7 @@ class IndexProgressAsk(PeerMessage, frozen=True, tag=132):
 
 class FeedReply(PeerReply, frozen=True, tag=135):
     partitions: Partitions = []
-    """The partitions for which the sender's list has every change."""
+    """The partitions for which the sender's feed has every change."""
     entries: Annotated[list[FeedEntry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
     end: Position = Position()
     more: bool = False
@@ -75,6 +75,6 @@ class FeedAsk(PeerMessage, frozen=True, tag=134):
     feed: Hash
     after: Position
     limit: Annotated[int, Meta(ge=0, le=LIST_PAGE_KEYS_MAX)]
-    """The most entries to return. With 0, the reply has only the end of the list."""
+    """The most entries to return. With 0, the reply has only `end`, the feed's current position."""
 
     replies = (FeedReply,)

@@ -13,12 +13,12 @@ from quorate.base.ranges import Key
 from quorate.node.indexes.declarations import IndexType
 
 TERM_BYTES_MAX: Final = 32 * KIB
-"""Maximum length of a *term*, the encoded value under which a key is indexed. DynamoDB's reach about 25 KB."""
+"""Maximum length of a *term*, the encoded value under which a key is indexed. DynamoDB terms reach about 25 KB."""
 
 Term = Annotated[bytes, Meta(min_length=1, max_length=TERM_BYTES_MAX)]
 Entry = tuple[Term, Key]
 Place = Annotated[bytes, Meta(max_length=TERM_BYTES_MAX + KEY_BYTES_MAX + 1)]
-"""A position in an index: a term (indexed value) followed by a key, or any byte string between two of those."""
+"""A position in an index: an encoded value followed by a key, or any byte string that sorts between two entries."""
 
 
 class IndexRange(msgspec.Struct, frozen=True, array_like=True):
@@ -43,10 +43,11 @@ class EntriesRequest(msgspec.Struct, frozen=True):
     span: IndexRange
     limit: int
     slot: int | None = None
-    """If it is set, all wanted keys are in this slot, and every replica of the slot must answer."""
+    """If set, all wanted keys are in this hash slot. Only the slot's replicas are asked, and all of them must
+    answer."""
     timeout_ms: int = 0
     age_ms: int = 0
-    """The time since the first request for this page of results, or 0. Entries removed since then are listed too."""
+    """If a page of results takes several requests: the time since the first. Entries removed since are listed too."""
     members: Sequence[int] = ()
     """The members that have answered all earlier requests for this page. Only their answers count. Empty means all."""
 
@@ -61,8 +62,10 @@ class EntriesPage(msgspec.Struct, frozen=True):
 
 
 def merged(lists: Sequence[tuple[Sequence[Entry], bytes]], span: IndexRange, limit: int) -> EntriesPage:
-    """Merge the replicas' lists, up to the position that all of them have reached. Each list comes with the last
-    position that its replica has examined, which is empty if the list is complete."""
+    """Merge the replicas' lists, up to the position that all of them have reached.
+
+    Each item of `lists` is (entries, the last position examined). The position is empty if the list is complete.
+    """
     ends = [end for _, end in lists if end]
     end = (max if span.reverse else min)(ends, default=b"")
     by_place = {term + key: (term, key) for entries, _ in lists for term, key in entries}

@@ -1,7 +1,8 @@
-"""Remembers the index entries that this replica has removed in the last seconds.
+"""Remembers the index entries that this replica has removed in the last few seconds.
 
-One page of a query's results can take several requests. A key whose entry moves backwards between two of them would be
-in neither, so a later request also returns the entries that were removed since the first (`data.indexes.Walk`).
+One page of a query's results can take several requests. If a write moves a key's entry into the range that was already
+listed, no request would return the key. So a later request also returns the entries that were removed since the first
+one (`data.indexes.Walk`).
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from quorate.base.ports import Clock
 
 KEPT_BYTES_MAX: Final = 4 * MIB
 _ENTRY_BYTES: Final = 200
-"""The memory of a remembered entry, without the bytes of its row."""
+"""Estimated memory of a remembered entry, in addition to the length of its key."""
 
 
 class Removals:

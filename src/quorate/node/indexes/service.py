@@ -33,7 +33,7 @@ Reply = Callable[[IndexesDocument | Failure], None]
 
 
 class IndexService:
-    """Assembles the parts of this folder for one node. The constructor raises `StorageError`."""
+    """Runs one node's index queries, index builds and change feeds. The constructor may raise `StorageError`."""
 
     def __init__(
         self,
@@ -118,7 +118,8 @@ class IndexService:
         found = await answers(self._peers, usable, lambda number: IndexProgressAsk(number, bucket), PROGRESS_TIMEOUT_MS)
         reports = {self._ports.number: self._partitions_done(bucket)} | {at: one.done for at, one in found.items()}
         missing = [member for member in others if member not in found]
-        # A silent but connected member may still be indexing. A disconnected one counts only if queries need it.
+        # Members that did not answer count as having indexed nothing. Disconnected ones are left out if queries can
+        # reach a quorum without them.
         silent = list(filter(self._peers.connected, missing)) if self._have_quorums(bucket, reports) else missing
         total = (len(reports) + len(silent)) * self._view.ring.partitions
         shown = {

@@ -1,6 +1,6 @@
-"""Terms are the byte strings under which an index lists a key. This is a stored format.
+"""*Terms* are the byte strings under which an index lists a key. This is a stored format.
 
-Terms sort as their values do, and none is a prefix of another. So a *place*, a term followed by a key, sorts by term.
+Terms sort as their values do, and none is a prefix of another. So a term followed by a key still sorts by term.
 
 A replica lists a key under every term that a reader could see (`possible_terms`), regardless of expiry and of how an
 open transaction ends. A query then reads the key, and uses only the terms that the read shows (`shown_terms`).
@@ -28,7 +28,7 @@ from quorate.node.transactions.intents import if_committed
 from quorate.node.versions.results import got
 
 TEXT_BYTES_MAX: Final = 1_024
-"""Longer texts are indexed by their beginning. Queries accept only shorter values, so no result changes."""
+"""Only this many bytes of a text are indexed. Query values must be shorter, so the cut changes no result."""
 _EXPONENT_BIAS: Final = 1 << 62
 _COMPLEMENT: Final = bytes(range(255, -1, -1))
 _NO_JSON: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -77,7 +77,7 @@ def possible_terms(
 
 
 def _documents(siblings: Iterable[Sibling]) -> list[dict[str, msgspec.Raw]]:
-    """The values that are JSON objects. The content type is ignored, because Redis clients send none."""
+    """Parse the siblings that are JSON objects. The content type is ignored, because Redis clients send none."""
     found = []
     for sibling in siblings:
         try:
@@ -128,7 +128,7 @@ def _of_hash(index: Index, members: Members) -> set[bytes]:
 
 
 def _of_assignments(index: Index, record: Record, pages: PageSet) -> set[bytes]:
-    """The terms of all concurrent values of a field. One that loses here may win after a merge with another replica."""
+    """The terms of all concurrent values of a hash field. Any of them may win once the replicas' records are merged."""
     if index.attributes:
         return set()
     name, elements = HASH + index.field.encode(), elements_of_type(record.elements, HASH)

@@ -8,10 +8,10 @@ partition for each page.
 Any number of tombstones may lie in the way, so a page also ends after `LIST_PAGE_MS`, and may then be empty. The cursor
 is a position in the walk, and is valid on any node.
 
-If the prefix contains a `{tag}`, all keys are in one partition. That is how ranges are read: in order, in either
-direction, with values. Values come from this node's own records where the replicas agree.
+If the prefix contains a hash tag such as `{tag}`, all keys are in one partition. Range reads use that to get keys in
+order, in either direction, with values. Values come from this node's own records where the replicas agree.
 
-In a `conflicts=none` bucket, a record is decided if a majority lists it with the same digest. Replicas also list
+In a `conflicts=none` bucket, Paxos has decided a record if a majority lists it with the same digest. Replicas also list
 deleted keys there, because an undecided delete may hide a decided value.
 """
 
@@ -69,7 +69,7 @@ KeysReply = Callable[[KeysPage | Failure], None]
 Place = tuple[int, bytes]
 """A position in the walk: a partition, and the first key or byte string to list in it."""
 Candidate = tuple[int, bytes, int]
-"""A partition, a key, and the digest on which the replicas agree, or else `UNKNOWN_DIGEST`."""
+"""A key that may belong in the page: (partition, key, digest). The digest is `UNKNOWN_DIGEST` if replicas differ."""
 Found = dict[bytes, GetResult | None]
 """The live keys, with their values if those were requested."""
 
@@ -113,7 +113,8 @@ class Listing:
         self._counted_bytes = 0
         """How much of `_read_bytes` is already charged to the node's memory budget for clients."""
         self._scanned: dict[bytes, Stored] = {}
-        """The `conflicts=none` records as this node listed them, since a write may replace one before peers reply."""
+        """This node's `conflicts=none` records at the time of its scan. A write may replace them before the peers
+        reply."""
         self._scanned_bytes = 0
         self._begin, self._end = request.prefix + request.start, request.prefix + request.stop if request.stop else b""
         self._last_partition = node.view.ring.partitions - 1
@@ -136,7 +137,7 @@ class Listing:
             self._reply(KeysPage([], ""))  # No key can have this prefix, and peers would refuse it.
             return
         if self._partition > self._last_partition:
-            self._reply(KeysPage([], ""))  # This share of a parallel scan has no partitions left.
+            self._reply(KeysPage([], ""))  # This segment of a parallel scan has no partitions left.
             return
         self._next_window()
 
@@ -164,7 +165,7 @@ class Listing:
         self._began = self._partition, self._next_key
 
     def _enter_segment(self, partitions: int) -> None:
-        """Limit the walk to the partitions in `request.segment`, one share of a parallel scan. Raises `CallerError`."""
+        """Limit the walk to the partitions of `request.segment`, one part of a parallel scan. Raises `CallerError`."""
         request = self._request
         index, count = request.segment
         first, self._last_partition = index * partitions // count, (index + 1) * partitions // count - 1
@@ -195,7 +196,10 @@ class Listing:
         self._ask(positions)
 
     def _choose(self, partition: int) -> tuple[list[int], list[int]]:
-        """Return R replicas for each listed bucket's placement, or else the unreachable ones if there are too few."""
+        """Choose R replicas of the partition for each bucket that is being listed.
+
+        Returns (the chosen members, []), or ([], the unavailable members) if too few are available.
+        """
         node = self._node
         asked: dict[int, bool] = {}
         for bucket in node.view.listed(self._request.bucket, self._request.among):
@@ -206,7 +210,8 @@ class Listing:
             chosen += node.peers.nearest_first(placement.other_read_replicas, 0)
             chosen = [member for member in chosen if member not in self._silent]
             missing = [number for number in placement.read_replicas if number not in chosen]
-            if len(chosen) < bucket.r and missing:  # A cluster may have fewer than r nodes.
+            # Fewer than r replicas are enough if none is missing, as in a small cluster.
+            if len(chosen) < bucket.r and missing:
                 return [], missing
             asked.update(dict.fromkeys(chosen[: bucket.r], True))
         return list(asked), []
@@ -260,7 +265,11 @@ class Listing:
         gather.send(questions)
 
     def _keep_registers(self, scanned: list[ScannedPartition]) -> None:
-        """Keep the `conflicts=none` records just listed here, if values are wanted and fit. Raises `StorageError`."""
+        """Save the `conflicts=none` records that this node has just scanned, to serve their values when the peers
+        reply.
+
+        This does nothing if the request wants no values, or if memory is short. Raises `StorageError`.
+        """
         node, name = self._node, self._request.bucket
         self._release_registers()
         if not (self._request.values and node.view.bucket(name).serialised):
@@ -332,7 +341,8 @@ class Listing:
         candidates = []
         for item in merged:
             bucket = view.bucket(split_listed_key(self._request.bucket, item.key)[0])
-            # A moving partition needs a majority of its old and of its new replicas, but only one set was asked.
+            # Let a get decide if the replicas differ or the partition is moving. A moving partition needs a majority of
+            # both its old and its new replicas, and the scan asked only one set.
             if bucket.serialised and (item.digest == UNKNOWN_DIGEST or bucket.placements[partition].sides):
                 candidates.append((partition, item.key, UNKNOWN_DIGEST))
             elif item.live or self._request.deleted:

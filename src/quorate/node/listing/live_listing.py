@@ -1,7 +1,8 @@
 """Keeps the pages of a listing from mixing a bucket's keys from before and after it was deleted or replaced.
 
-A cursor ends with the id of the bucket's content (`node.buckets.bucket_epochs`), and is refused once that changes. For
-all buckets, it has the ring version of the last replacement: a delete only removes keys, so a listing can continue.
+A cursor ends with the bucket's epoch, an id that changes on a delete or replacement (`node.buckets.bucket_epochs`). The
+cursor is refused once the epoch changes. A listing of all buckets uses the ring version of the last replacement
+instead. It continues after a delete, which only removes keys.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def list_page(
     table, tag = view.bucket_epochs, _tag(node, request.bucket)
     position, dot, number = request.cursor.partition(".")
     if dot and not (position and number.isdecimal()):
-        position = "?"  # `Listing` refuses it as malformed.
+        position = "?"  # An invalid position, so that `Listing` reports a malformed cursor.
     elif request.cursor and dot + number != tag:
         reply(Failure("caller", REPLACED))
         return
@@ -37,7 +38,8 @@ def list_page(
     ends_ms = clock.monotonic_ms() + (request.timeout_ms or node.ports.options.request_timeout_ms)
 
     def on_page(page: KeysPage | Failure) -> None:
-        # Replicas with a newer ring refuse a scan, which may have failed the page.
+        # Start again if bucket epochs have changed, or if the page failed during a ring change: replicas with a newer
+        # ring refuse a scan.
         outdated = view.bucket_epochs is not table or (isinstance(page, Failure) and view.version != version)
         left_ms = int(ends_ms - clock.monotonic_ms())
         if outdated and restarts and left_ms > 0:

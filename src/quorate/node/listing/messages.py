@@ -35,12 +35,14 @@ class ScanPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 UNKNOWN_DIGEST: Final = 0
-"""Sent as the digest of a record that may be damaged or undecided. It agrees with no other digest."""
+"""Sent as the digest of a record that may be damaged or not yet decided. The coordinator then reads the key."""
 
 
 class ScannedKey(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A key in a replica's list. `live` is False for tombstones and expired values, which are listed only to mark how
-    far the scan came, or in a `conflicts=none` bucket."""
+    """A key in a replica's list. `live` is False for a tombstone or an expired value.
+
+    Such a key is listed only in a `conflicts=none` bucket, or as the last key, to show how far the scan came.
+    """
 
     key: ListedKey
     digest: Hash
@@ -67,14 +69,15 @@ class ScanReply(PeerReply, frozen=True, tag=9):
 
 
 class Scan(PeerRequest, frozen=True, tag=8):
-    """Asks a replica for up to `limit` keys, in order, of a bucket or of all (`keyspace.ALL_BUCKETS`)."""
+    """Asks a replica for up to `limit` keys, in order, from one bucket or from all buckets (`keyspace.ALL_BUCKETS`)."""
 
     bucket: BucketOrAll
     prefix: KeyPart
     positions: Annotated[list[ScanPosition], Meta(max_length=SCAN_PARTITIONS_MAX)]
     limit: Annotated[int, Meta(ge=1, le=SCAN_KEYS_MAX)]
     now_ms: Count = 0
-    """The coordinator's Unix time, by which values count as expired. 0 selects the replica's own."""
+    """The coordinator's Unix time, so that all replicas agree on which values have expired. With 0, each uses its
+    own."""
     reverse: bool = False
     """True to list the keys in descending order."""
 

@@ -23,7 +23,7 @@ from quorate.storage.envelope import unpack
 
 
 class _ScanBudget:
-    """The keys, records and bytes that one answer may still use."""
+    """How many more keys one scan may list, and how many more records and bytes it may read."""
 
     def __init__(self, keys: int) -> None:
         self.keys = keys
@@ -52,7 +52,7 @@ class Scanner:
         """List the requested live keys, partition by partition, until the limit or the scan's budget is reached.
 
         An incomplete list ends with the last key that was examined, live or not. Deleted keys of `conflicts=none`
-        buckets are listed too, because the delete may be undecided. Raises `StorageError`.
+        buckets are listed too, because a majority may not have accepted the delete. Raises `StorageError`.
         """
         self._storage.commits.flush()
         now_ms = message.now_ms or self._node.ports.clock.wall_ms()
@@ -88,7 +88,7 @@ class Scanner:
             budget.records -= 1
             budget.size_bytes -= len(stored)
             if not is_storage_key(stored_key, self._partitions):
-                continue  # An earlier release stored this malformed key, and peers would refuse it.
+                continue  # Skip a malformed key from an earlier release, because peers would refuse the reply.
             found = self._look_at(bucket, stored_key, stored, now_ms)
             is_register = self._view.has_registers and self._view.bucket_of(stored_key).serialised
             if mixed and not self._view.bucket_epochs.is_live(split_storage_key(stored_key)[1]):
@@ -107,7 +107,8 @@ class Scanner:
         return key not in self._storage.registers.syncing and not self._storage.registers.doubts(key)
 
     def _look_at(self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int) -> ScannedKey:
-        """Report whether a get would find a value. A damaged record gets `UNKNOWN_DIGEST`, so that a get decides."""
+        """Return the record's entry for the list. A damaged record gets `UNKNOWN_DIGEST`, so the coordinator reads the
+        key."""
         _, bucket, key = split_storage_key(stored_key)
         if listed == ALL_BUCKETS:
             key = stored_key[2:]
@@ -119,18 +120,19 @@ class Scanner:
             if attempts_in_doubt(record):
                 return ScannedKey(key, UNKNOWN_DIGEST, True)
             if self._view.bucket(bucket).last_write_wins:
-                # The record may date from before the bucket became last-write-wins.
+                # Resolve the siblings as a get would. They may date from before the bucket became last-write-wins.
                 record = resolve_last_write_wins(record)
             return ScannedKey(key, digest, lives(record, now_ms))
         except DamagedRecord:
             self._storage.records.on_damaged(stored_key)
             return ScannedKey(key, UNKNOWN_DIGEST, True)
         except msgspec.DecodeError:
-            # The checksum is right, so the record was stored undecodable. The periodic scan of all records reports it.
+            # The checksum is right, so the record was already invalid when stored. `node.tombstones.sweep` reports it.
             return ScannedKey(key, UNKNOWN_DIGEST, False)
 
     def abstains(self, partition: int, bucket: bytes) -> bool:
-        """True if this node may have lost `conflicts=none` writes that a listing of `bucket` covers in `partition`."""
+        """True if this node must not list `bucket` in `partition`, because it may have lost `conflicts=none` writes
+        there."""
         if not self._view.has_registers:
             return False
         names = [bucket] if bucket != ALL_BUCKETS else [DEFAULTS, *self._view.named()]

@@ -28,7 +28,10 @@ class FarWrite(PeerRequest, frozen=True, tag=61):
 
 
 class BacklogAsk(PeerMessage, frozen=True, tag=235):
-    """Asks whether a member may yet deliver an old attempt of a write, as from a hint. If so: `NOT_READY`."""
+    """Asks whether a member could still deliver an old attempt of some write, for example from a hint.
+
+    The reply's status is `NOT_READY` if it could, and `OK` otherwise.
+    """
 
     id: Count
 

@@ -1,8 +1,9 @@
 """Stores the target of a move such as RENAME (`data.moves`) in the other regions, before the source is removed.
 
-Other regions can receive two writes in either order. If the removal arrived alone and this region were then lost, the
-value would be gone. So every region of the source's bucket must have the copy first. If one of them does not store the
-target's bucket, every region that does must have it.
+A move writes the value to the target key (the *copy*), and then removes the source key. Other regions can receive these
+two writes in either order. If the removal arrived alone and this region were then lost, the value would be gone. So
+every region of the source's bucket must have the copy first. If one of those regions does not store the target's
+bucket, every region of the target's bucket must have the copy instead.
 
 The node that runs the move reads the copy from a majority of its replicas, and sends it as `replication` does.
 """
@@ -36,7 +37,10 @@ _ByRegion = dict[str, tuple[int, ...]]
 
 
 def begin_move(node: NodeContext, source: _Name, target: _Name) -> MovedCopy | Failure | None:
-    """See `KeyStore.begin_move`."""
+    """Prepare to send a move's target to the other regions. Call this before the move writes the target.
+
+    Returns None if no other region needs the copy, and a failure if one that does is unreachable.
+    """
     view = node.view
     if not view.region_of or (view.bucket(source[0]).serialised and view.bucket(target[0]).serialised):
         return None
@@ -61,7 +65,7 @@ class MovedCopy:
         self.w = 0 if bucket.serialised else max(bucket.w, majority(bucket.n_max))
         self._written_to = placement.read_replicas
         self._holders = [] if placement.spans_regions else [view.region_of[placement.read_replicas[0]]]
-        """The regions that have the copy once it is written."""
+        """The regions that are known to have the copy, once the move has written the target."""
         self._bodies: list[bytes] = []
         self._ends_ms = 0.0
 
@@ -106,11 +110,14 @@ class MovedCopy:
                 return Failure("unavailable", f"the new key is not yet stored in {regions}")
 
     async def _read(self) -> list[bytes]:
-        """Read the target's distinct records from a majority, so that one includes the copy. Empty on failure."""
+        """Read the target from a majority of its replicas, and return the distinct records; empty on failure.
+
+        The copy was written to a majority, so at least one of these records includes it.
+        """
         node, placement = self._node, self._placement()
         view, own, left_ms = node.view, node.ports.number, self._left_ms()
         if not are_majorities([self._written_to], [one for one in view.names if one not in self._stopped()]):
-            return []  # The replicas that had the copy may be among those that were removed by force.
+            return []  # `quorate force` has removed too many of the replicas that got the copy.
         here: Answers = {own: self._read_here()} if own in placement.write_replicas else {}
         read = partial(Read, remaining_ms=left_ms, ring_version=view.version, key=self._target, full=True)
 

@@ -1,11 +1,11 @@
 """Sends writes to other regions, and receives theirs.
 
 After its own region has a write, the coordinator sends the record to the first usable replica in each other region.
-That replica passes it on locally, and acknowledges when enough have it. So the record crosses each long link once, and
-no node is a fixed gateway.
+That replica passes it on within its region, and acknowledges when enough replicas have it. So the record crosses each
+long link once, and no node is a fixed gateway.
 
 If that replica refuses or disconnects, the next one is asked. An unacknowledged write becomes a hint
-(`dynamo.hints.handoff`). If the coordinator dies in between, anti-entropy finds what is missing.
+(`dynamo.hints.handoff`). If the coordinator dies before it stores the hint, anti-entropy repairs the other region.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ class CrossRegionReplication:
         self._storage = storage
         self.in_flight_bytes = 0
         self.delays_ms: dict[int, float] = {}
-        """For each member of another region, a moving average of the time until its region has a write."""
+        """Member of another region → a moving average of how long it takes to acknowledge a write for its region."""
 
     # --- to other regions ---
 
@@ -130,7 +130,10 @@ class CrossRegionReplication:
         done: Done | None = None,
         push: PagesPush | None = None,
     ) -> None:
-        """Send a stored record, and its new pages in `push`, to each other region. `done` is called once per region."""
+        """Send a stored record to each other region, and call `done` once per region.
+
+        `push` has the new pages of a large collection, which are sent before the record.
+        """
         for write_replicas in placement.far:
             target = self.peers.first_usable(write_replicas)
             if not target or self.in_flight_bytes + len(body) > CROSS_REGION_BYTES_MAX:
@@ -146,16 +149,19 @@ class CrossRegionReplication:
                 self.ask_next(copy)
 
     async def store_on_majority(self, key: bytes, body: bytes, write_replicas: Sequence[int], timeout_ms: int) -> bool:
-        """Send the record to one region, and return True once a majority there has it. No hint is kept here.
+        """Send the record to one region, and return True once a majority there has it. A failure leaves no hint.
 
-        The first usable replica is asked first: it gets all writes from here, so it probably has the record's pages.
+        The first usable replica is asked first. It receives all writes from this region, so it probably has the pages
+        of a large collection already.
         """
         view, peers = self._view, self.peers
         write = partial(
             FarWrite, remaining_ms=timeout_ms, ring_version=view.version, key=key, body=body, flags=FLAG_MAJORITY
         )
         hedge_ms = 2 * peers.patience_ms(write_replicas) + self.ports.options.retry_ms + len(body) // BYTES_PER_MS_MIN
-        if may_be_paged(body):  # A silent replica may be fetching pages, and the next one would fetch them again.
+        # Wait longer before asking a second replica: the first may be fetching a large collection's pages, and the
+        # second would fetch them again.
+        if may_be_paged(body):
             hedge_ms = max(hedge_ms, timeout_ms / 2)
         members = sorted(write_replicas, key=lambda one: not peers.usable(one))
         return _is_stored(await answers_until(self.ports, peers, members, write, timeout_ms, _is_stored, hedge_ms))
@@ -281,7 +287,8 @@ class _PassedOn:
         if message.flags & FLAG_MAJORITY:
             needed = tuple([majority(len(side)) for side in sides])
         self._needed = [(side, min(w, len(side))) for side, w in zip(sides, needed, strict=True)]
-        """Each set of replicas, and the acknowledgements it must give. A moving partition has an old and a new set."""
+        """(replicas, acknowledgements needed from them). A moving partition has two pairs: its old and its new
+        replicas."""
         self._committed: bool | None = None
         self.id = far.peers.requests.open(self, NEAR_TIMEOUT_MS)
 
@@ -295,7 +302,7 @@ class _PassedOn:
         self._look()
 
     def on_committed(self, durable: bool) -> None:
-        """Count this node's own copy, now that it is as durable as the bucket requires or has failed."""
+        """Handle the end of the local write. If `durable`, this node counts as a replica that has the record."""
         self._committed = durable
         if durable:
             self._holders.append(self._far.ports.number)

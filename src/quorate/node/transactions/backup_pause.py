@@ -1,6 +1,7 @@
-"""Stops transactions while the nodes copy their stores for a backup, so that no copy shows half of one.
+"""Stops transactions while the nodes copy their stores for a backup, so that no backup shows half of one.
 
-The nodes make their copies at different moments. If no intent or commit record changes between the first and the last,
+A transaction stores *intents* (pending writes) in its keys, and a *commit record* in one key, its *primary*
+(`protocol`). The nodes make their copies at different moments. If no intent or commit record changes during that time,
 a restore can resolve every intent by its primary. `quorate backup` takes all nodes through these stages:
 
 1. `drain`: no commit begins, and those in flight finish. Few intents remain to block other requests.
@@ -53,7 +54,7 @@ class BackupPause:
         return not self._running
 
     async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Wait until no pause is in force, and then run `work`, which performs steps of transactions (`protocol`)."""
+        """Run `work`, a part of a transaction, as soon as transactions are not paused."""
         while self.holds:
             await pause(self._ports, _POLL_MS)
         self._running += 1

@@ -1,11 +1,11 @@
 """Removes the commit records of this node's transactions, with as few writes and syncs as possible.
 
 A *commit record* in a transaction's *primary* key shows that its *intents*, the pending writes in its other keys, must
-be applied (`protocol`). It may go once they are applied and synced. The next commit at the same primary removes it for
-free. If none comes, it is removed in a batch with others.
+be applied (`protocol`). The record can be removed once the intents are applied and synced. The next commit at the same
+primary removes it at no extra cost. If no commit comes, it is removed in a batch with others.
 
-Transactions that repeat on the same keys apply their intents without a sync, because the next one's synced intents
-replace them. All this state is only in memory: `recovery` removes the commit records that a node has forgotten.
+Consecutive transactions on the same keys apply their intents without a sync, because the next transaction syncs those
+keys anyway. All this state is only in memory: `recovery` removes the commit records that a node has forgotten.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ class _Primary:
     def __init__(self, since_ms: float) -> None:
         self.since_ms = since_ms
         self.latest_keys: tuple[KeyName, ...] = ()
-        """The other keys that the latest transaction at this primary wrote."""
+        """The keys, except the primary, that the latest transaction with this primary wrote."""
         self.finished: list[int] = []
         """The transactions whose commit records are no longer needed."""
         self.unsynced: CommitRecord | None = None
-        """The commit record whose intents were applied without a sync. It must stay until they are synced."""
+        """A commit record whose intents were applied without a sync. It must stay until their keys are synced."""
 
 
 class OwnCommitRecords:
@@ -51,12 +51,15 @@ class OwnCommitRecords:
         self._is_looking = False
 
     def unsynced(self, primary: KeyName) -> CommitRecord | None:
-        """Return the primary's unsynced commit record. Call this before storing intents, and pass it to `removable`."""
+        """Return the primary's commit record whose intents were applied without a sync, if there is one.
+
+        Call this before storing a new transaction's intents, and pass the result to `removable`.
+        """
         known = self._primaries.get(primary)
         return None if known is None else known.unsynced
 
     def removable(self, primary: KeyName, unsynced: CommitRecord | None, prepared: Collection[KeyName]) -> list[int]:
-        """Return the transactions whose commit records may go, now that the keys `prepared` have synced new intents."""
+        """Return the transactions whose commit records can be removed, now that the keys in `prepared` are synced."""
         known = self._primaries.get(primary)
         finished = [] if known is None else known.finished[: limits.COMMIT_RECORDS_MAX - 1]
         if unsynced is not None and all(key in prepared for key in unsynced.keys):
@@ -64,7 +67,10 @@ class OwnCommitRecords:
         return finished
 
     def on_committed(self, primary: KeyName, commit_record: CommitRecord, removed: Sequence[int]) -> bool:
-        """Note a commit. If this returns True, apply its intents without a sync; else sync, and call `on_finished`."""
+        """Note a commit, and return True if its intents may be applied without a sync.
+
+        If this returns False, the caller must sync them and then call `on_finished`.
+        """
         known = self._entry(primary, renews=True, removed=removed)
         repeats = known.latest_keys == commit_record.keys and 0 < len(commit_record.keys) <= limits.FAN_OUT_REQUESTS_MAX
         known.latest_keys = commit_record.keys

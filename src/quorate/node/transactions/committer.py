@@ -1,6 +1,7 @@
 """Coordinates a transaction (`protocol`): stores *intents* (pending writes), commits at the *primary* key, cleans up.
 
-It never waits for another transaction. If one holds a key, it discards its own intents, and the data layer retries.
+The commit leaves a *commit record* in the primary. The coordinator never waits for another transaction: if one holds a
+key, the coordinator discards its own intents, and the data layer retries.
 """
 
 from __future__ import annotations
@@ -51,12 +52,12 @@ from quorate.node.transactions.steps import Answer, ask_primary, send, send_some
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
 _ATTEMPTS_PER_PUT: Final = 1 << 10
-"""`inquiry` raises a put's attempt number by this much, to exceed every attempt made while forwarding the put."""
+"""`inquiry` adds this to a put's attempt number. It exceeds the number of times that one put can be resent."""
 _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
 
 
 class Committer:
-    """Implements `node.transactions.protocol.Transactions`."""
+    """Runs this node's transactions. `node.transactions.protocol.Transactions` describes the methods."""
 
     def __init__(
         self, node: NodeContext, deliveries: Deliveries, origin_nodes: OriginNodes, backup_pause: BackupPause
@@ -96,14 +97,17 @@ class Committer:
         run(send_to_all(self._node, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)), _ignore)
 
     def _live(self, key: KeyName) -> KeyName:
-        """Add the bucket's epoch (`node.buckets.bucket_epochs`), so that intents stay valid if it is replaced."""
+        """Add the bucket's current epoch (`node.buckets.bucket_epochs`) to its name in `key`.
+
+        If the bucket is replaced later, the transaction's steps still refer to the old keys.
+        """
         view = self._node.view
         return (view.bucket_epochs.live(key[0]), key[1]) if view.has_bucket_epochs else key
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         node = self._node
         born, version = node.storage.epochs.born, node.view.version
-        # Fix the bucket epoch (`node.buckets.bucket_epochs`) now: a repeat that named none would be refused.
+        # Put the bucket's epoch (`node.buckets.bucket_epochs`) into its name now. A retry without it would be refused.
         request = replace(request, bucket=self._live(_name(request))[0])
         request, close = self._deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
@@ -111,7 +115,8 @@ class Committer:
     def inquiry(self, labelled: PutRequest) -> PutRequest:
         view, delivery = self._node.view, labelled.delivery
         assert delivery is not None, "it has a label"
-        # Stored replies are lost only by a change of `conflicts`. If there was none, the current version is safe.
+        # Use the current ring version, unless `conflicts` has changed since the put. Such a change may have erased the
+        # put's stored reply, and the old version lets the proposer detect that.
         version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
         delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
         never = Context(NO_VERSION)
@@ -150,14 +155,15 @@ class Committer:
             reply(result)  # The intents stay, and `recovery` resolves them.
             return
         done = isinstance(result, CommitResult) and result.done
-        # Large transactions reply only after cleanup. Otherwise a client could start them faster than they are cleaned
-        # up, or its next request could time out behind a long write.
+        # A large transaction replies only after its intents are resolved. Otherwise a client could start transactions
+        # faster than they are resolved, or its next request could time out behind a long write.
         is_long = commit.changes_max > limits.CHANGES_PER_STEP_MAX
         replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX and not is_long
         if replies_first:
             node.ports.scheduler.call_soon(partial(reply, result))
         timeout_ms = long_write_ms(node.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
-        # If no intent holds a write, discard them even after a commit, because that needs no sync.
+        # Intents without a write are discarded even after a commit: the effect is the same, and discarding needs no
+        # sync.
         action = APPLY if done and commit.written else DISCARD
         step = Step(action, intent.transaction, lease_ms=FORGET_AFTER_MS if syncs_later else 0)
         resolved = await send_to_all(node, commit.prepared, step, timeout_ms)
@@ -181,7 +187,7 @@ class _Commit:
         keys = len(request.writes) + len(request.reads)
         patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
         if keys > limits.ATOMIC_COMMAND_KEYS_MAX:
-            patience_ms = limits.COMMIT_MS_MAX  # Background recovery must not abort a large transaction.
+            patience_ms = limits.COMMIT_MS_MAX  # Allow the most time, or `recovery` could abort this large transaction.
         ports = node.ports
         self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
         self.written = tuple([_name(write) for write in request.writes if write is not primary])
@@ -197,10 +203,11 @@ class _Commit:
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
         puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
         if reads := request.reads:
-            # Name the primary only to keep the message the same as in release 0.10.
+            # The step does not need `keys`. It is set only to keep the message the same as in release 0.10.
             guard = replace(step, action=GUARD, keys=(self.intent.primary,))
             puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in reads.items()]
-        if any(put.condition for put in puts):  # Unconditional writes keep the order that their caller chose.
+        # Sort by key, unless all puts are unconditional. Those keep the order that the caller chose.
+        if any(put.condition for put in puts):
             puts.sort(key=_name)
         for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
             chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
@@ -230,9 +237,11 @@ class _Commit:
         return _refused(refused) if refused else None
 
     async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
-        """Write the primary. If that gets no answer, find out whether it was written."""
+        """Commit by writing the primary key. If that write gets no answer, ask the primary whether it took effect."""
         if self._since_began() > limits.COMMIT_MS_MAX:
-            return _AGAIN  # By now, an abort's tombstone could have been garbage-collected, hiding the abort.
+            # Too late to commit: if another node has aborted this attempt, the tombstone that shows it may be gone by
+            # now.
+            return _AGAIN
         table = self._node.view.bucket_epochs
         if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):
             return _AGAIN
@@ -253,12 +262,19 @@ class _Commit:
         return answer
 
     def _commit_record_would_remain(self, sent_ms_ago: float) -> bool:
-        """True if a commit would still show at the primary. Age, or two changes of `conflicts`, erase its record."""
+        """True if the primary would still have the commit record, had the commit succeeded.
+
+        A commit record is removed when it is old, or when `conflicts` is changed and changed back.
+        """
         return sent_ms_ago < limits.COMMIT_RECORD_KEPT_MS / 2 and self._node.view.version < self._ring_version + 2
 
 
 def _stopwatch(node: NodeContext) -> Callable[[], float]:
-    """Return a function that gives the elapsed time by the faster clock: the monotonic one may stop in a suspend."""
+    """Return a function that gives the milliseconds since this call.
+
+    It uses the wall clock if that has advanced more, because the monotonic clock may stop while the machine is
+    suspended.
+    """
     clock = node.ports.clock
     monotonic_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
     return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)

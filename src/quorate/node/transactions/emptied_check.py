@@ -2,13 +2,14 @@
 
 A member that starts with an empty store is *emptied*, unless it founds or joins the cluster, and stores a *note* of
 that. It asks the others whether they are emptied too, and for their *traces*: which buckets have had multi-key
-transactions. A bucket is *affected* if it may have lost part of one (`partial_transactions`), and emptied members do
-not vote on its keys. A member drops its note when it has bootstrapped and no bucket is affected, not even in keys kept
-for a rollback, or when it runs with `--accept-partial-transactions`.
+transactions. A bucket is *affected* if it may have lost part of a transaction (`partial_transactions`), and emptied
+members do not vote on its keys. A member drops its note when it has bootstrapped and no bucket is affected, not even in
+keys kept for a rollback, or when it runs with `--accept-partial-transactions`.
 
-Two emptied replicas always see each other's notes: each one's bootstrap waits for the other, and a new connection voids
-a member's last answer. A silent member may have any trace, and counts as emptied if it shares keys with this one.
-Complete bootstrap sources prove nothing, because the first emptied replica to finish looks complete.
+Two emptied replicas always see each other's notes: each one's bootstrap waits for the other, and a member is asked
+again whenever it reconnects. A *silent* member, one that does not answer, may have any trace, and counts as emptied if
+it shares keys with this node. Bootstrapping from complete replicas proves nothing, because the first emptied replica to
+finish looks complete.
 """
 
 from __future__ import annotations
@@ -62,14 +63,16 @@ class EmptiedCheck:
         """Member → a token for the request in flight, by which a stale answer is recognised."""
         self._asked_ms = 0.0
         self._judged = False
-        """True while `_clear` and the note's buckets are up to date with the ring and the answers."""
+        """True if `_judge` has run since the ring or any member's answer last changed."""
         self._clear = False
         self._was_clear = False
-        """True once no bucket was found affected. This disk alone has then lost nothing, even if n is lowered."""
+        """True once a check has found no bucket affected. This node's lost disk alone then stays harmless, even if n is
+        lowered."""
         self._lost = LostDisks()
         """The lost disks and traces on which the latest decision was based."""
         self._complete: LostDisks | None = None
-        """The first complete set of answers since the last lost disk. Transactions that began later are intact."""
+        """The result of the first check since the last lost disk that all members answered. Later transactions are
+        intact."""
         self._announced: LostDisks | None = None
         self._first_version = view.version
 
@@ -85,7 +88,7 @@ class EmptiedCheck:
             self._judged = False
 
     def look_again(self) -> None:
-        """Decide again, because the ring has changed or another member has become reachable."""
+        """Recompute the affected buckets, because the ring has changed or another member has become reachable."""
         self._judged = False
         self._check()
 
@@ -108,7 +111,8 @@ class EmptiedCheck:
         if self._rings.founded:
             self._drop()
             return
-        # Until it learns of a ring, the node may be a founder, so it stores no note. A restart finds it empty again.
+        # Store the note only once the node has learned of a ring, because until then it may be founding the cluster.
+        # Waiting is safe: after a restart, the store is still empty.
         if knows_ring or self._rings.chain.wiped or view.version > self._first_version:
             note.write(view.version if knows_ring and note.version == NOT_KNOWN else note.version)
         if not knows_ring:
@@ -167,18 +171,22 @@ class EmptiedCheck:
             found.append(LostDisks(emptied | fellows, note.version, notes).exposure(view.metadata))
         names = [one.names for one in found]
         note.buckets = None if None in names else frozenset().union(*filter(None, names))
-        # A silent replica of this node's keys may be emptied too, and any silent member may have the only trace.
+        # The result is uncertain if a silent member shares keys with this node: it may be emptied too, and may have had
+        # the only trace.
         unsure = bool(fellows) and may_have_lost_writes(view.metadata, [*emptied, *fellows])
         self._judged, self._clear = True, note.buckets == frozenset() and not unsure
         self._was_clear |= self._clear
         self._announced = None
         if found[0].buckets:
             self._keep_traces(notes)
-            if not silent and len(emptied) <= len(answers):  # Copy `all_before` too: its holder may yet lose its disk.
+            # Also store the others' `all_before` (traces that cover all older buckets), in case they lose their disks
+            # too.
+            if not silent and len(emptied) <= len(answers):
                 self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
 
     def _weighed(self, lost: LostDisks) -> LostDisks:
-        """Return `lost` without the traces and absences that arose after all members answered, which are harmless."""
+        """Return the part of `lost` that matters. Once all members have answered, later traces and silences are
+        harmless."""
         if self._was_clear and len(lost.emptied) == 1:
             return LostDisks()
         if self._complete is not None and lost.emptied.items() <= self._complete.emptied.items():

@@ -27,15 +27,18 @@ class EmptiedNote:
         self._engine = engine
         self._view = view
         self.version = 0
-        """The ring version by which the disk was lost, or 0 without a note. Buckets replaced later are intact."""
+        """A ring version at which the disk was already lost; 0 if there is no note. Buckets replaced later are
+        intact."""
         self.buckets: frozenset[bytes] | None = None
         """The names of the buckets that the note covers; None means all."""
         self.notice = ""
         """The warning in `quorate status` if transactions could be half-applied; otherwise empty."""
         self.affects_live_keys = False
-        """False if the warning concerns only a replaced bucket's old keys, which are kept for a rollback."""
+        """True if `notice` concerns keys in use, and not only a replaced bucket's old keys that are kept for a
+        rollback."""
         self.votes_forgotten: Callable[[], bool] = lambda: False
-        """Returns True while the node has forgotten votes and has not begun to bootstrap (`node.consensus.votes`)."""
+        """Returns True while the node has lost its Paxos votes and has not begun to bootstrap
+        (`node.consensus.votes`)."""
         self._stored = 0
         stored = engine.get(Space.META, EMPTIED_KEY)
         if stored is not None:
@@ -54,7 +57,7 @@ class EmptiedNote:
         return self.buckets is None or bucket_name(bucket) in self.buckets
 
     def bars_plan(self) -> bool:
-        """True if the running ring change must wait: its next stage would let new replicas serve the covered keys."""
+        """True if the running ring change must wait, as it would let new replicas serve keys that this note blocks."""
         view, metadata = self._view, self._view.metadata
         plan = view.ring.transition
         if not self.version or self.buckets == frozenset() or plan is None or plan.stage != Stage.READ_OLD:

@@ -26,20 +26,23 @@ class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How long a healthy coordinator may need to commit. Other nodes may abort the transaction after that."""
     now_ms: Count = 0
     ttl_ms: Count = 0
-    """The time and the bucket's `ttl` when the intent was stored."""
+    """The Unix time and the bucket's default TTL when the intent was stored. The write is applied with these values."""
     write: Body = b""
     """The encoded `PutRequest` to apply on commit; empty if the transaction only read this key."""
 
 
 class CommitRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Stored in a transaction's deciding key to show that it has committed. `keys` may still hold its `Intent`s."""
+    """Shows that a transaction has committed. It is stored in the one key that decides the transaction (the primary).
+
+    `keys` are the other written keys, which may still hold the transaction's pending writes.
+    """
 
     transaction: Hash
     keys: tuple[KeyName, ...]
 
 
 class Pending(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What unfinished transactions keep in a register."""
+    """The state of unfinished transactions in one key's record."""
 
     intent: Intent | None = None
     commit_records: Annotated[tuple[CommitRecord, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
@@ -58,8 +61,9 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
     """The transactions whose commit records this step removes."""
     lease_ms: WaitMs = 0
-    """In a `RESERVE`, the lock's lease. In an `APPLY`, the delay until the sender syncs; with 0, sync now."""
+    """In a `RESERVE`, how long the lock lasts. In an `APPLY`, nonzero if the sender will request the disk sync
+    later."""
 
 
 Trace = Annotated[int, Meta(ge=0, le=7)]
-"""The bits that a multi-key transaction leaves in each register that it writes (`traces`)."""
+"""Flags in a key's record, which show that a multi-key transaction has written the key (`traces`)."""

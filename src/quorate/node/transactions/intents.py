@@ -4,7 +4,8 @@ An *intent* is a pending put, stored in the key. It does not change the key's ve
 cannot fail: the put had a *trial* run when the intent was stored, the value cannot change under an intent, and the put
 runs with the time and bucket TTL of that trial.
 
-A proposer may apply a step twice, so every step is idempotent.
+A transaction commits by writing its *primary* key, on condition that this key still has the *expected* version. So
+giving the primary a new version aborts it. A proposer may apply a step twice, so every step is idempotent.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(PutRequest).decode
 
 _Paging = tuple[PageSet | None, int]
-"""The pages and the fanout of a `RegisterValue`."""
+"""The `pages` and `fanout` arguments of `RegisterValue`, which it needs for large collections."""
 
 
 class Blocked(NamedTuple):
@@ -63,7 +64,7 @@ class Blocked(NamedTuple):
 
     intent: Intent
     before: GetResult | None
-    """The reply to a get if the transaction is still open. None if the request must wait for it to end."""
+    """For a get, the value to return if the transaction has not committed yet. None if the request must wait."""
 
 
 def apply(value: RegisterValue, request: Request) -> Result | Blocked:
@@ -85,7 +86,10 @@ def apply(value: RegisterValue, request: Request) -> Result | Blocked:
 def restored(
     key: bytes, body: bytes, body_of: Callable[[KeyName], bytes | None], pages: PageSet | None = None
 ) -> bytes:
-    """Return a backed-up record with its intent resolved. `body_of` reads other records of the same backup."""
+    """Return a record from a backup, with its intent applied if the transaction had committed, and otherwise dropped.
+
+    `body_of` reads other records of the same backup.
+    """
     intent = (pending_in(body) or _NOTHING).intent
     if intent is None:
         return body
@@ -99,11 +103,13 @@ def restored(
 def if_committed(
     key: bytes, record: Record, intent: Intent, pages: PageSet | None, names: set[bytes] | None = None
 ) -> Record:
-    """Return `record` as it will be if its intent commits. With `names`, only those elements need to be correct."""
+    """Return `record` as it will be if its intent commits. If `names` is given, other collection elements may be
+    stale."""
     if names is not None and intent.write and is_long((write := _decode(intent.write)).changes):
         changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
         intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
-    actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)  # No member has this actor, and every restore picks the same.
+    # Write as an actor that no member has. It depends only on the transaction, so every restore gives the same version.
+    actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)
     return _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
 
 
@@ -151,7 +157,7 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
             return REFUSED
         intent = pending.intent
     else:
-        # Fix the time first, so that the key cannot expire between the version check and the trial.
+        # Record the time first, so that the key cannot expire between the version check and the put's trial run.
         intent = replace(intent, now_ms=value.now_ms(), ttl_ms=value.ttl_ms())
         value.delete_if_expired()
         if request.context is not None and request.context.clock != context_of(value.record).clock:
@@ -164,7 +170,7 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
             return trial
         intent, outcomes = replace(intent, write=_encode(write)), trial.outcomes[:1]
     if value.record is None:
-        value.record = Record({}, [])  # An empty record holds the intent, and keeps the version of an absent key.
+        value.record = Record({}, [])  # The intent needs a record. An empty one has the same version as an absent key.
     _set(value, intent, pending.commit_records)
     return replace(DONE, outcomes=outcomes)
 
@@ -184,7 +190,9 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     if not result.done:
         return REFUSED
     if value.dot is None:
-        value.advance()  # Create a version even if nothing changed: the proposer recognises its proposal by the dot.
+        # Create a version even if nothing changed: after a retry, the proposer looks for this dot to learn whether its
+        # proposal was decided.
+        value.advance()
     _set(value, None, (*pending.commit_records, CommitRecord(step.transaction, step.keys)))
     return DONE
 
@@ -199,10 +207,13 @@ def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
             return OPEN
         value.advance()
     elif not (clock and expected) and not (record is not None and lives(record, value.now_ms())):
-        # During garbage collection, a tombstone can vanish and return. Write a new one, so that the commit must fail.
+        # During garbage collection, a tombstone can vanish and return, so the key could have the expected version
+        # again. Write a new tombstone, so that the commit must fail.
         value.advance()
     elif expected != NO_VERSION and not descends(clock, expected):
-        value.advance()  # The expected version may be an undecided proposal. Supersede it, or it could still win.
+        # The expected version may be a Paxos proposal that is still undecided. Write a new version, so that it can
+        # never be decided.
+        value.advance()
     return ABORTED
 
 
@@ -247,7 +258,8 @@ class _StoppedClock:
 def _as_prepared(
     record: Record | None, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging
 ) -> RegisterValue:
-    """Return `record` with time frozen at the intent's, so that the put has the same result as in its trial."""
+    """Wrap `record` with a clock stopped at the intent's time, so that the put has the same result as in its trial
+    run."""
 
     def event(before: Record | None) -> tuple[Actor, int]:
         return next_event(before)[0], max(intent.now_ms << LOGICAL_BITS, context_of(before).time + 1)

@@ -1,10 +1,11 @@
 """Makes a key's requests wait at its proposer, for the key's lock or for an *intent*, a transaction's pending write.
 
-Without locks, the transactions nearest to a key would win every race. So one that has lost takes a *ticket*, and locks
-its keys as it reads them. Other writers wait until it has written, or its lease ends. A lower ticket is older, and
-takes the lock from a higher one, so there are no deadlocks. An ordinary write breaks a lock rather than time out.
+Without locks, the transactions nearest to a key would win every race. So a transaction that has lost a race takes a
+*ticket*, a priority number, and locks its keys as it reads them. Other writers wait until it has written, or its lease
+ends. A lower ticket is older, and takes the lock from a higher one, so there are no deadlocks. An ordinary write breaks
+a lock rather than time out.
 
-Locks live only in memory. Losing them costs an attempt, never correctness.
+Locks live only in memory. Losing one can cause a retry, but never a wrong result.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class _Lock(NamedTuple):
     ticket: int
     waiting: list[WaitingRequest]
     since_ms: float
-    """When the key was first locked. An older ticket that takes the lock inherits this and `waiting`."""
+    """When the key was first locked. This and `waiting` stay the same when an older ticket takes over the lock."""
 
 
 class LockTable:
@@ -71,7 +72,8 @@ class LockTable:
                     first.append(one)
                 elif self._passes_lock(key, one, step, left):
                     others.append(one)
-        if first:  # Requests that an intent blocked skip the lock: they have waited for it once, and could starve.
+        # An intent is being resolved, so run the requests that it blocked. They skip the lock, or they could starve.
+        if first:
             first += [one for one in self.blocked.pop(key, ()) if not one.answered]
         for one in first + others:
             one.begun = True
@@ -83,9 +85,10 @@ class LockTable:
         self.on_blocked(key)
 
     def patient_until_ms(self, write: WaitingRequest, since_ms: float) -> float:
-        """Return when a transaction that has held the key since `since_ms` must yield, or `write` would time out.
+        """Return the time at which `write` stops waiting for the transaction that has held the key since `since_ms`.
 
-        Even a write with a short time limit does not stop a transaction that has only just taken the key.
+        That is shortly before `write` would time out, but never so early that a transaction which has just begun is
+        stopped.
         """
         timeout_ms: int = write.request.timeout_ms or self._node.ports.options.request_timeout_ms
         least_ms = min(since_ms, write.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
@@ -97,7 +100,8 @@ class LockTable:
         return not one.answered
 
     def _passes_lock(self, key: bytes, one: WaitingRequest, step: Step | None, left: deque[WaitingRequest]) -> bool:
-        """True if the key's lock lets the request run now. If it unlocks the key, the waiting requests join `left`."""
+        """True if the key's lock lets `one` run now. If `one` unlocks the key, the waiting requests are added to
+        `left`."""
         lock = self._locks.get(key)
         is_own = lock is not None and step is not None and lock.ticket == step.ticket
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
@@ -120,7 +124,8 @@ class LockTable:
         return True
 
     def _lock(self, key: bytes, lock: _Lock, step: Step) -> None:
-        """Lock the key. A lease beyond `INTENT_WAIT_MS_MAX` lasts only while the holder's node is connected."""
+        """Lock the key for `step.lease_ms`. After `INTENT_WAIT_MS_MAX`, the lock also ends if its holder
+        disconnects."""
         scheduler, holder = self._node.ports.scheduler, step.transaction
 
         def wait(left_ms: int, most_ms: int) -> None:

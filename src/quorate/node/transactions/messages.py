@@ -36,12 +36,14 @@ class TracesAsk(PeerMessage, frozen=True, tag=210):
 
 class SnapshotReply(PeerReply, frozen=True, tag=241):
     done: bool = False
-    """True if the stage succeeded: commits have drained, the store is pinned, or no transaction ran in the pause."""
+    """True if the stage succeeded. `DRAIN`: no commit is running. `PIN`: the member has a point-in-time view of its
+    store. `RESUME`: no transaction ran during the pause."""
     ring_version: Count = 0
     abstains: Partitions = []
-    """The partitions of the snapshot's bucket in which the member may have lost writes. Its copies do not count."""
+    """The partitions in which the member may have lost writes of the snapshot's bucket. Readers ignore its copies
+    there."""
     abstains_elsewhere: Partitions = []
-    """The same for all other buckets, which may hold the key that decides a transaction."""
+    """Like `abstains`, but for all other buckets. The key that decides a transaction may be in one of those."""
 
 
 class SnapshotStep(PeerMessage, frozen=True, tag=240):
@@ -53,7 +55,7 @@ class SnapshotStep(PeerMessage, frozen=True, tag=240):
     bucket: BucketOrAll = b""
     """For `DRAIN` and `PIN`: the bucket's name as it is stored (`node.buckets.bucket_epochs`)."""
     members: Numbers = []
-    """For `RESUME`: the members that have paused."""
+    """For `RESUME`: the members that have paused their transactions."""
 
     replies = (SnapshotReply,)
 

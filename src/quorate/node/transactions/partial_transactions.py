@@ -1,13 +1,13 @@
 """Refuses to remove lost members if a transaction could remain half-applied, unless the operator chooses a remedy.
 
 Each key is replicated on its own. So a `conflicts=none` bucket can lose some writes of a transaction and keep others.
-Those have a *trace*, a flag that multi-key transactions leave (`traces`). These buckets are *affected*:
+The surviving keys have a *trace*, a flag that multi-key transactions leave (`traces`). These buckets are *affected*:
 
-- a bucket that loses writes, and has any trace, even if all its replicas are removed: former ones may have copies;
+- a bucket that loses writes and has any trace, even if all its replicas are removed: former replicas may have copies;
 - a bucket with the trace of a transaction across buckets, if any `conflicts=none` bucket loses writes.
 
-Where the traces are unknown, every bucket counts as having both. Members that have lost their disks (*emptied* members,
-`LostDisks`) lose the same writes as members that are removed by force.
+Where the traces are unknown, every bucket counts as having both kinds. Members that have lost their disks (*emptied*
+members, `LostDisks`) lose the same writes as members that are removed by force.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ class Survey(NamedTuple):
     """Members that may have lost writes themselves, and have not finished bootstrapping since."""
     silent: Sequence[int] = ()
     lost_disks: str = ""
-    """If not empty, a warning about lost disks. It forbids any change: new replicas would get incomplete copies."""
+    """A warning that members have lost their disks, or empty. It blocks any membership change, because new replicas
+    would get incomplete copies."""
 
 
 class Exposure(NamedTuple):
@@ -48,13 +49,13 @@ class Exposure(NamedTuple):
 
     buckets: list[bytes]
     spreads: bool
-    """True if the missing part of a transaction may belong in a bucket that is not listed."""
+    """True if a transaction across buckets is affected, so its lost writes may belong to buckets not listed here."""
     replaced: list[bytes]
-    """Buckets that are affected only in the keys which they keep for a rollback."""
+    """Replaced buckets whose current keys are intact, but whose old keys, kept for a rollback, are affected."""
 
     @property
     def names(self) -> frozenset[bytes] | None:
-        """The buckets whose keys from before the loss must not be served; None means all with `conflicts=none`."""
+        """The buckets whose keys from before the loss must not be served; None means every `conflicts=none` bucket."""
         return None if self.spreads else frozenset([*self.buckets, *self.replaced])
 
 
@@ -62,12 +63,13 @@ class LostDisks(NamedTuple):
     """What one member knows about the members that have lost their disks."""
 
     emptied: Mapping[int, int] = {}
-    """Member → the ring version by which it had lost its disk."""
+    """Member → a ring version at which its disk was already lost."""
     version: int = 0
-    """The ring version of the loss to judge. Later losses count only together with this one or earlier ones."""
+    """`exposure` examines the disk losses up to this ring version. A later loss counts only in combination with
+    those."""
     notes: Sequence[Traces] = ()
     silent: Sequence[int] = ()
-    """Members whose traces are missing from `notes`."""
+    """The members that did not answer, so their traces are missing from `notes`."""
 
     def exposure(self, metadata: ClusterMetadata) -> Exposure:
         """Find the buckets that may hold half a transaction. A bucket that was replaced after a loss is unaffected."""
@@ -79,7 +81,8 @@ class LostDisks(NamedTuple):
             emptied = [member for member, one in self.emptied.items() if one >= until]
             traces = traces_by_name
             if all(member.number in emptied for member in metadata.ring.members):
-                # Keys survive only on a member that bootstrapped before the last loss, and it has noted their traces.
+                # Every member has lost its disk. A key survives only if a member copied it between two losses, and that
+                # member then stored its traces. So ignore the answers that only say "unknown".
                 traces = _traces_by_name(metadata, [one for one in self.notes if one.all_before < COUNT_MAX])
             for name in _among(metadata, _lost_with(metadata, emptied), traces):
                 entry = metadata.bucket_epochs.entry(name)
@@ -125,9 +128,11 @@ def some_listed(names: Sequence[bytes]) -> str:
 def moves_any(
     before: BucketTable, after: BucketTable, table: BucketEpochs, names: Collection[bytes] | None, version: int
 ) -> bool:
-    """True if a `conflicts=none` bucket with keys from up to ring `version` changes its n, regions or `conflicts`.
+    """True if a `conflicts=none` bucket changes its n, regions or `conflicts`, and has keys from ring `version` or
+    earlier.
 
-    New replicas would serve keys that emptied members must not. `names` limits the buckets, unless it is None.
+    Such a change would let new replicas serve keys that emptied members must not serve. Only the buckets in `names` are
+    checked, or all if it is None.
     """
     for name in {DEFAULTS, *before.buckets, *after.buckets, *table.buckets} if names is None else names:
         old, new = before.properties(name), after.properties(name)
@@ -149,7 +154,10 @@ def _lost_with(metadata: ClusterMetadata, members: Collection[int]) -> dict[byte
 
 
 def remedied(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
-    """Return the first ring of a membership change, with the buckets in `remedy` deleted. Raises `CallerError`."""
+    """Return `begun`, the ring that starts a membership change, with the buckets that `remedy` names deleted.
+
+    Raises `CallerError`.
+    """
     names = remedy.bucket_names()
     if not names:
         return begun
@@ -192,7 +200,10 @@ def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]
 
 
 def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
-    """Return the buckets that the change could leave with half a transaction. `DEFAULTS` means all unnamed ones."""
+    """Return the buckets that the change could leave with half a transaction.
+
+    `DEFAULTS` stands for all buckets that have no properties of their own.
+    """
     transition, table = begun.ring.transition, begun.read_table()
     assert transition is not None, "a plan has begun"
     before = replace(begun, buckets=table)
@@ -201,7 +212,7 @@ def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
 
 
 def _among(metadata: ClusterMetadata, exposed: Collection[bytes], traces: Mapping[bytes, int]) -> list[bytes]:
-    """Return the buckets with `traces` that may hold half a transaction if the `exposed` buckets have lost writes."""
+    """Return the affected buckets, given each bucket's `traces`, if the buckets in `exposed` have lost writes."""
     table = metadata.buckets
     if not any(table.properties(name).serialised for name in exposed):
         return []

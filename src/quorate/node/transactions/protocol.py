@@ -1,11 +1,11 @@
-"""The commit protocol for transactions over several registers: its steps, and its interface to the data layer.
+"""The commit protocol for transactions over several `conflicts=none` keys: its steps, and its interface.
 
 1. `PREPARE` or `GUARD` stores an *intent* in every key but one, if the key is still as it was read. An intent names the
    transaction, its remaining key (the *primary*), and the version that the primary must have.
 2. `COMMIT` writes the primary on the same condition, and adds a *commit record*. This write decides the transaction.
 3. `APPLY` or `DISCARD` removes the intents. Then `FORGET` removes the commit record.
 
-So the primary always has the verdict. With the commit record, the transaction is committed. Without it, it is open
+So the primary always has the *verdict*. With the commit record, the transaction is committed. Without it, it is open
 while the primary has the expected version, and aborted afterwards. Any node can `ABORT` it by giving the primary a new
 version. `intents` implements each step, and docs/internals/transactions.md gives the reasons.
 """
@@ -39,7 +39,7 @@ APPLY: Final = 7
 DISCARD: Final = 8
 FORGET: Final = 9
 RESERVE: Final = 10
-"""Wait for the key's lock (`lock_table`), and read the key. With `w=1`, a speculative read is enough."""
+"""Wait for the key's lock (`lock_table`), and read the key. With `w=1`, the proposer's unconfirmed copy is enough."""
 RELEASE: Final = 11
 """Release the key's lock without writing."""
 WRITE: Final = 12
@@ -48,7 +48,7 @@ WRITE: Final = 12
 NO_VERSION: Final = {1: 1}
 """A version that no key has, because member 0 does not exist."""
 
-# Verdicts, as the only outcome of `CHECK`, `ABORT` and `CONCLUDE`.
+# The verdicts. The reply to `CHECK`, `ABORT` or `CONCLUDE` has one of them as its only outcome.
 OPEN: Final = 0
 COMMITTED: Final = 1
 ABORTED: Final = 2
@@ -60,15 +60,16 @@ def is_ordinary(step: Step | None) -> bool:
 
 
 def needs_commit_records(step: Step | None) -> bool:
-    """True if the step is impossible while `conflicts` changes, which removes all intents and commit records."""
+    """True if the step needs intents or commit records. A bucket has neither while its `conflicts` is being changed."""
     return step is not None and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE)
 
 
 def needs_sync(step: Step | None) -> bool:
-    """True if a majority must have synced the register before this step is answered, whatever the `durability`.
+    """True if a majority must sync the key before this step is answered, whatever the bucket's `durability`.
 
-    Other keys change because of the answer, and could keep that change through a power failure. `DISCARD` and `FORGET`
-    need no sync, because recovery repeats them. Neither does the commit of a transaction that writes one key.
+    The answer causes changes in other keys. Without the sync, a power failure could undo this step and keep those
+    changes. `DISCARD` and `FORGET` need no sync, because recovery repeats them. Nor does a commit that writes only one
+    key.
     """
     if step is None:
         return False
@@ -80,9 +81,11 @@ def needs_sync(step: Step | None) -> bool:
 
 
 def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
-    """Choose the primary. Transactions on the same keys choose the same one, so one of them always proceeds.
+    """Choose the write whose key is the primary. Transactions on the same keys choose alike, so one of them always
+    wins.
 
-    A write that adopts a tree of pages comes first, because it cannot be an intent (`node.pages.adoption`).
+    A write that installs a prebuilt large collection (`node.pages.adoption`) is preferred, because it cannot be an
+    intent.
     """
     conditional = [write for write in writes if write.condition]
     return min(
@@ -94,21 +97,22 @@ class CommitRequest(NamedTuple):
     writes: Sequence[PutRequest]
     """One put for each written key. At least one has the condition `IF_UNCHANGED`; the others may be unconditional.
 
-    A put from `Transactions.label` becomes the primary, so that its stored reply shows the outcome to a retry.
+    A put from `Transactions.label` becomes the primary. Its reply is stored, so a retry can learn the outcome.
     """
     reads: Mapping[KeyName, Context]
     """The keys that were only read, with the versions that they must still have."""
     ticket: int = 0
     """The number under which the transaction holds locks (`lock_table`); 0 if it has none."""
     waited_ms: int = 0
-    """Time since the first attempt. Other writers wait that much longer before they abort this transaction."""
+    """Time since the transaction's first attempt. Other writers wait that much longer before they abort this
+    attempt."""
 
 
 class CommitResult(NamedTuple):
     done: bool
     """True if the transaction committed. Otherwise nothing was written, and another attempt may succeed."""
     outcomes: Sequence[Outcomes] = ()
-    """The outcome of the first change in each write, except the primary's."""
+    """For each write except the primary's, the outcome of its first change to a collection."""
     refused: Sequence[KeyName] = ()
     """The keys that are known to have changed, or to be held by another transaction."""
 
@@ -117,9 +121,10 @@ class Watch(Protocol):
     """Reports a change of one key."""
 
     def wait(self, seen: Context, since_ms: int) -> None:
-        """Wake once, when the key has a newer version than `seen`. The wake may be lost, or come without a change.
+        """Call the watch's `wake` once, when the key is newer than `seen`. The call may be lost, or come without a
+        change.
 
-        Watches with a `since_ms` wake one at a time, oldest first. Calling `wait` or `close` lets the next one wake.
+        Watches with a `since_ms` are woken one at a time, oldest first. The next one is woken after `wait` or `close`.
         """
         ...
 
@@ -140,9 +145,10 @@ class Transactions(Protocol):
     def reserve(
         self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]
     ) -> None:
-        """Lock a key and read it. Other writers wait until this ticket writes the key, or for `lease_ms`.
+        """Lock a key and read it. Other writers wait until the holder writes the key, or for `lease_ms`.
 
-        The lowest ticket goes first. On a failure the reply is None, and a plain get shows the reason.
+        `ticket` identifies the holder, and the lowest ticket gets the lock first. On a failure the reply is None, and a
+        plain get shows the reason.
         """
         ...
 
@@ -151,11 +157,15 @@ class Transactions(Protocol):
         ...
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
-        """Label `request` so that its repeats count as one write. Call the returned function when they are over."""
+        """Number `request`, so that its retries count as one write. Call the returned function after the last retry."""
         ...
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
-        """Return a put that is `done` if `labelled` ran, and otherwise cancels it. To ask again, pass that put."""
+        """Return a put that finds out whether `labelled`, a put from `label`, was applied.
+
+        Its result is `done` if so. Otherwise it keeps `labelled` from ever running. To ask again, pass the returned
+        put.
+        """
         ...
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
@@ -167,11 +177,12 @@ class Transactions(Protocol):
         ...
 
     def completion_records_last_ms(self) -> int:
-        """Return how long a labelled put's reply surely stays stored. Later it may be removed with a tombstone."""
+        """Return how long the reply to a put from `label` is sure to stay stored, even if its key is deleted."""
         ...
 
     def builder(self) -> Builder | None:
-        """Return the builder that writes large collections in steps, or None if this node makes no pages."""
+        """Return the builder that writes large collections in steps, or None if this node does not split them into
+        pages."""
         ...
 
     def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch: ...

@@ -65,7 +65,10 @@ class Recovery:
         return await self._backup_pause.outside(lambda: self._finish(key, pending))
 
     async def resolve_intents_of(self, key: bytes, commit_records: Sequence[CommitRecord]) -> bool:
-        """Apply or discard the intents that these commit records of the primary `key` list. If False, retry later."""
+        """Apply or discard the intents in the keys that these commit records list. If this returns False, retry later.
+
+        `key` is the primary that holds the commit records.
+        """
 
         async def resolve() -> bool:
             for commit_record in commit_records:
@@ -111,18 +114,22 @@ class Recovery:
         blocked.pop(key, None)
 
     def _wait_ms(self, intent: Intent, write: WaitingRequest, since_ms: float) -> float:
-        """Return how long a write waits for an open transaction before it aborts it, so as not to time out itself."""
+        """Return how long `write` waits before it aborts the transaction of `intent`. It must not time out while
+        waiting."""
         step = write.request.step if isinstance(write.request, PutRequest) else None
         is_rival = step is not None and step.action == RESERVE
         if is_rival and intent.patience_ms > limits.ISOLATED_MS_MAX:
-            return intent.patience_ms  # If two long-running transactions aborted each other, neither might ever finish.
+            return intent.patience_ms  # Wait the full time: if long transactions aborted each other, none might finish.
         wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
         if is_rival:
             return wait_ms
         return min(wait_ms, self._lock_table.patient_until_ms(write, since_ms) - since_ms)
 
     def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
-        """Resolve an intent in this node's own queue, where the requests wait, even if the proposer has changed."""
+        """Resolve an intent through this node's queue for the key, even if another node is now the proposer.
+
+        The blocked requests wait on this node, and only a step in its own queue wakes them.
+        """
         request, timeout_ms = PutRequest(*_name(key), step=step), self._ports.options.request_timeout_ms
         return Wait(lambda resume: self._node.queues.do(key, request, 0, timeout_ms, resume))
 
@@ -133,7 +140,9 @@ class Recovery:
 
     async def _verdict(self, intent: Intent, action: int) -> int | None:
         if not self._node.view.bucket(intent.primary[0]).serialised:
-            return ABORTED  # Committed transactions are finished before a bucket leaves `conflicts=none`.
+            # The primary's bucket has left `conflicts=none`. Every committed transaction was finished before that, so
+            # this intent can be discarded.
+            return ABORTED
         return await ask_primary(self._node, intent, action)
 
     # --- the background check ---
@@ -153,7 +162,8 @@ class Recovery:
             chunk = due[at : at + limits.FAN_OUT_REQUESTS_MAX]
             finished = await together(_started(self.finish(key, overdue)) for key, _, overdue in chunk)
             for (key, pending, overdue), done in zip(chunk, finished, strict=True):
-                # If the local copy is outdated, no write replaces it, so remove the entry here.
+                # Remove the entry here. A write of the key normally does that, but none may come if the local copy is
+                # outdated.
                 if done and overdue == pending and self._open.get(key) is pending:
                     del self._open[key]
 
@@ -179,7 +189,10 @@ class Recovery:
         return done
 
     async def _remove_commit_record(self, key: bytes, commit_record: CommitRecord) -> bool:
-        """Apply a commit record's intents and remove it. The local copy may be undecided, so ask the primary first."""
+        """Apply the intents that a commit record lists, and then remove the record.
+
+        The primary is asked first, because this node's copy may be a Paxos proposal that was never decided.
+        """
         verdict = await self._verdict(
             Intent(commit_record.transaction, self._ports.number, _name(key), NO_VERSION), CHECK
         )

@@ -1,6 +1,7 @@
 """A member's part in a snapshot (`snapshots`): it pauses transactions, and serves a *pin*, a frozen view of its store.
 
-For each pause, it *owes rest*: `SNAPSHOT_REST_FACTOR` times as long without one, so that exports cannot starve commits.
+After a pause, the member *owes rest*: time without pauses, `SNAPSHOT_REST_FACTOR` times as long as the pause took. So
+exports cannot starve commits.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ Question = SnapshotStep | SnapshotRead
 
 
 class _Share:
-    """This member's part of one snapshot."""
+    """This member's state for one snapshot."""
 
     def __init__(self, number: int, bucket: bytes, heard: dict[int, int], used_ms: float) -> None:
         self.number = number
@@ -70,7 +71,7 @@ class SnapshotPins:
         dispatch.register(dict.fromkeys((SnapshotReply, SnapshotRows), dispatch.on_reply))
 
     def admits(self, stored: bytes) -> bool:
-        """True if another snapshot of this bucket may begin. Each member limits its own pauses, whichever node asks."""
+        """True if this member has room for another snapshot of the bucket `stored`, and does not owe too much rest."""
         self._update_rest()
         alike = sum([share.bucket == stored for share in self._shares.values()])
         has_room = len(self._shares) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
@@ -137,7 +138,9 @@ class SnapshotPins:
             is_full = self._node.read_only_mode.lacks_space
             share.had_room |= not is_full
             is_used = share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS
-            if is_used and not (is_full and share.had_room):  # The files that the pin keeps may have filled the disk.
+            # Keep the pin while it is in use. Close it if the disk has filled up, because a pin keeps old files from
+            # being deleted.
+            if is_used and not (is_full and share.had_room):
                 ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
             elif self._shares.get(number) is share:
                 self._close(number)
@@ -180,7 +183,11 @@ class SnapshotPins:
         return {member: self._ports.transport.exchanged(member)[1] for member in self._node.view.other_numbers}
 
     def _has_held(self, share: _Share, paused: list[int]) -> bool:
-        """False if a transaction may have run during the pause: it ended early, or an unpaused member sent a frame."""
+        """True if no transaction can have run during the pause.
+
+        That requires that the pause is still in force, and that no member outside `paused` has sent anything since it
+        began.
+        """
         if not share.paused:
             return False
         return all(member in paused or frames == share.heard.get(member) for member, frames in self._heard().items())

@@ -2,9 +2,9 @@
 
 All replicas of a key are asked, and a majority must answer. A member that fails once is not asked again.
 
-A commit that only a minority had accepted appears in some majorities and not in others. So if the copies of a key that
-records a commit differ, the reader keeps the first copies that it got: that key and the transaction's other keys must
-agree. It does the same for a key that is read in parts.
+A commit that only a minority had accepted appears in some majorities and not in others. So if the copies of a key with
+a commit differ, the reader keeps the first copies that it got. All of that transaction's keys then get the same
+verdict. The reader also keeps the copies of a large key that is read in parts.
 """
 
 from __future__ import annotations
@@ -71,14 +71,16 @@ class SnapshotReader:
         self._partitions = view.ring.partitions
         self._now_ms = now_ms
         self._abstains = {member: (set(one.abstains), set(one.abstains_elsewhere)) for member, one in pinned.items()}
-        """Each member that still answers → the partitions where its copies do not count: (this bucket, others)."""
+        """Each member that still answers → the partitions in which it may lack writes: (in this bucket, in other
+        buckets)."""
         self._window = 1
         """How many partitions the next read covers. It doubles while replies are not truncated."""
         self._disputed: Copies = {}
         self._disputed_bytes = 0
         self._verdicts: dict[int, bool] = {}
         self._in_parts: tuple[bytes, bytes, list[bytes]] | None = None
-        """The name, storage key and copies of the last key that `entry` read, so that all its parts agree."""
+        """The name, storage key and copies of the key that `entry` read last. Further parts of it come from the same
+        copies."""
 
     def uncovered(self) -> Failure | None:
         """Return a failure if some partition lacks a majority of pinned replicas; otherwise None."""
@@ -162,7 +164,10 @@ class SnapshotReader:
         return key, copies.get(key, [])
 
     async def _copies(self, spans: Spans) -> tuple[Copies, bytes]:
-        """Read these ranges, each within one partition. Also return the last key read if a reply was truncated."""
+        """Return the copies in these key ranges, and the last key read (empty unless a reply was truncated).
+
+        Each range must lie within one partition.
+        """
         voters = [partial(self._voters, *split_storage_key(start)[:2]) for start, _ in spans]
         asked: dict[int, Spans] = {}
         for span, members in zip(spans, voters, strict=True):

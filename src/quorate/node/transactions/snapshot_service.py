@@ -1,8 +1,8 @@
 """Opens the snapshots (`snapshots`) that this node's clients ask for.
 
 Each member *pins* its store, which freezes a view of it. No step of a transaction may begin between the first pin and
-the last. So all members pause before any pins, and all pin before any resumes. A member that does not answer must send
-nothing to any other member during the pause.
+the last. So all members pause transactions before the first one pins, and resume only after the last one has. The
+snapshot fails if a member that has not paused sends anything to the others during the pause.
 
 A Chandy-Lamport snapshot would avoid the pause, but the transport may lose or reorder its marker messages.
 """
@@ -46,7 +46,7 @@ _NO_RING: Final = Failure("unavailable", "this node does not know the cluster's 
 
 
 class SnapshotService:
-    """Implements `node.transactions.snapshots.Snapshots`."""
+    """Opens, renews and closes snapshots. `node.transactions.snapshots.Snapshots` describes the methods."""
 
     def __init__(self, node: NodeContext, pause: BackupPause) -> None:
         self._node = node
@@ -119,7 +119,8 @@ class SnapshotService:
             frozen = await self._step(paused, number, FREEZE)
             if missing := [member for member in paused if member not in frozen]:
                 return failure("unavailable", _NOT_PAUSED, missing)
-        # Read the clock before pinning. By a later time, a key whose TTL is extended after the pin could seem expired.
+        # Expiry is judged by this time, so read it before pinning. With a later time, a key could seem expired although
+        # its TTL was extended after the pin.
         now_ms = self._ports.clock.wall_ms()
         pinned = await self._step(paused, number, PIN, stored)
         resumed = await self._step(members, number, RESUME, paused=paused)

@@ -17,15 +17,15 @@ from quorate.node.pages.page_set import PageSet
 SNAPSHOTS_MAX: Final = 32
 """Maximum open snapshots on one member. Each keeps the storage engine from freeing memory tables and files."""
 SNAPSHOTS_PER_BUCKET_MAX: Final = 16
-"""Maximum open snapshots of one bucket, so that its readers leave room for those of other buckets."""
+"""Maximum open snapshots of one bucket, so that one bucket's exports cannot use up `SNAPSHOTS_MAX`."""
 SNAPSHOT_LEASE_MS: Final = 60_000
 """A snapshot ends if it is not read for this long."""
 SNAPSHOT_PAUSE_MS_MAX: Final = 4_000
 SNAPSHOT_REST_FACTOR: Final = 4
-"""After a pause, a member waits this many times its length before the next, so that readers cannot starve commits."""
+"""After pausing transactions, a member waits this many times as long before it pauses them again."""
 SNAPSHOT_ROWS_MAX: Final = 512
 SNAPSHOT_BYTES_MAX: Final = MIB
-"""A reply to `SnapshotRead` ends with the row that reaches this size, or `SNAPSHOT_ROWS_MAX`."""
+"""A reply to `SnapshotRead` ends once it has this many bytes, or `SNAPSHOT_ROWS_MAX` rows."""
 
 # The stages of a `node.transactions.messages.SnapshotStep`.
 DRAIN: Final = 1
@@ -43,7 +43,7 @@ Place = tuple[int, bytes]
 
 
 class Entry(NamedTuple):
-    """One key of a snapshot, with its value and its pages."""
+    """One key of a snapshot, with its value. `pages` holds the parts of a large collection that were fetched so far."""
 
     partition: int
     key: bytes
@@ -61,7 +61,7 @@ class Snapshot(Protocol):
     async def entry(self, key: bytes) -> Entry | Failure: ...
 
     async def fetch_pages(self, missing: PagesMissing) -> Failure | None:
-        """Fetch at least one of the missing pages into `missing.pages`."""
+        """Fetch at least one of the missing pages (parts of a large collection) into `missing.pages`."""
         ...
 
 

@@ -18,7 +18,10 @@ from quorate.node.versions.results import got
 
 
 def read_speculatively(node: NodeContext, name: KeyName) -> GetResult | None:
-    """Read the local copy of `name`, a stored bucket name and a key. None if it is large, unusable or likely stale."""
+    """Read the local copy of a key. Return None if the copy is large, unusable or likely to be stale.
+
+    `name` is (bucket, key), and the bucket's name includes its epoch (`node.buckets.bucket_epochs`).
+    """
     view, registers = node.view, node.storage.registers
     bucket = view.bucket(name[0])
     partition, placement = node.place(bucket, *name)

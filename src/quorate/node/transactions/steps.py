@@ -54,7 +54,8 @@ async def send_to_all(node: NodeContext, keys: Sequence[KeyName], step: Step, ti
 
 
 async def ask_primary(node: NodeContext, intent: Intent, action: int) -> int | None:
-    """Ask the key that decides the transaction: returns `OPEN`, `COMMITTED` or `ABORTED`, or None without an answer."""
+    """Ask the key that decides `intent` whether its transaction is `OPEN`, `COMMITTED` or `ABORTED`. None on
+    failure."""
     request = PutRequest(*intent.primary, context=Context(intent.version), step=Step(action, intent.transaction))
     answer = await send(node, request)
     return None if isinstance(answer, Failure) else _VERDICTS.get(answer.outcomes)  # type: ignore[arg-type]

@@ -71,7 +71,7 @@ class TraceSurvey:
         ask_for_traces(self._peers, asked, on_answers)
 
     def lost_disks(self, done: Callable[[LostDisks], None]) -> None:
-        """Find the members that have lost their disks. Only those that report missing writes are asked."""
+        """Find the members that have lost their disks. Only members that already report missing writes are asked."""
         view = self._view
         if not view.has_registers:
             done(LostDisks())
@@ -95,7 +95,8 @@ class TraceSurvey:
         self._ports.transport.send(member, self._reply(message.id))
 
     def _reply(self, id: int) -> TracesReply:
-        # A node that may not vote yet also lacks writes: it must bootstrap a second time (`node.consensus.votes`).
+        # A node that has lost its Paxos votes also counts as lacking writes: it must bootstrap again
+        # (`node.consensus.votes`).
         unfilled = bool(self._bootstrap.partitions) or self._registers.abstains(storage_key(0, DEFAULTS, b""))
         traces = replace(self._registers.traced.traces(), emptied=self._emptied.version)
         return TracesReply(id, traces, unfilled or bool(self._emptied.notice))

@@ -1,7 +1,7 @@
 """Notes the buckets in which this node has stored a *trace*, the flag that multi-key transactions leave (`traces`).
 
-A note is written in the same batch as its first record, and stays until the bucket's keys are dropped as a whole
-(`node.buckets.bucket_epochs`). So it outlives tombstones, and `quorate force` needs no scan.
+A bucket's note is written in the same batch as its first record with a trace. It stays until the whole bucket is
+dropped (`node.buckets.bucket_epochs`). So it outlives tombstones, and `quorate force` needs no scan.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class TracedBuckets:
         return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
 
     def may_have(self, bucket: bytes) -> bool:
-        """True if the bucket with this stored name may have had multi-key transactions."""
+        """True if `bucket`, a name that includes the bucket's epoch, may have had multi-key transactions."""
         noted = bucket in self._buckets or bucket_epoch_of(bucket) < self._all_before
         return noted and not self._view.bucket_epochs.is_dropped(bucket)
 
@@ -60,7 +60,8 @@ class TracedBuckets:
             self._save()
 
     def on_ring(self) -> None:
-        """Note the buckets that the ring lists as having had transactions without traces, before a format migration."""
+        """Note the buckets that may have had transactions before an upgrade. The ring lists them: old releases left no
+        traces."""
         migration = self._view.metadata.migration
         if migration is msgspec.UNSET:
             return

@@ -1,8 +1,8 @@
 """A *trace* is a flag in a record, which shows that a multi-key transaction has written the key.
 
-A transaction is half-applied only if some surviving key has its effect. So an intent or commit record (`protocol`) sets
-the trace, and every later version of the key inherits it. Each node notes the buckets in which it has stored a trace
-(`traced_buckets`), and `partial_transactions` uses these notes when members are lost.
+A transaction is half-applied only if some surviving key has its effect. So an intent (pending write) or commit record
+(`protocol`) sets the trace, and every later version of the key inherits it. Each node notes the buckets in which it has
+stored a trace (`traced_buckets`), and `partial_transactions` uses these notes when members are lost.
 
 A flag in the ring would make a bucket's first transaction need a majority of all members. Looking for intents and
 commit records would miss a copy that got only the result, by repair.
@@ -19,9 +19,9 @@ from quorate.base.ranges import COUNT_MAX, Bucket, Count
 from quorate.node.transactions.intent_types import Pending, Trace
 
 TRACED_BUCKETS_MAX: Final = 1_000
-"""Maximum number of buckets that one node notes. Beyond it, all buckets count as traced."""
+"""Maximum number of buckets that one node notes. With more, the node assumes that every bucket has traces."""
 
-# The bits of a trace. `node.consensus.registers` has a third, which only the encoding uses.
+# The bits of a trace. `node.consensus.registers` uses a third bit of the same byte for another purpose.
 WRITTEN: Final = 1
 """A transaction wrote this key together with others."""
 ACROSS_BUCKETS: Final = 2
@@ -37,16 +37,17 @@ class Traces(msgspec.Struct, frozen=True, array_like=True):
     all_before: Count = 0
     """Every bucket whose epoch (`node.buckets.bucket_epochs`) is below this number may have any trace."""
     emptied: Count = 0
-    """Only in replies: the ring version by which the node lost its disk (`emptied_check`); 0 if it has not."""
+    """Set only in replies: a ring version at which the sender had lost its disk (`emptied_check`); 0 if it has not."""
 
 
 UNKNOWN_TRACES: Final = Traces({}, COUNT_MAX)
 
 
 def trace_left_by(pending: Pending, key: bytes) -> int:
-    """Return the trace that an intent and commit records leave in a key. Writing only one key leaves none.
+    """Return the trace that `pending` leaves in `key`. A transaction that writes only one key leaves none.
 
-    An intent names only the primary. If that is in the same bucket, its commit record shows the other buckets.
+    An intent names only the key that decides its transaction. If the transaction wrote further buckets, the commit
+    record in that key sets `ACROSS_BUCKETS` there.
     """
     others = [name[0] for commit_record in pending.commit_records for name in commit_record.keys]
     if pending.intent is not None and pending.intent.write:

@@ -1,8 +1,9 @@
-"""The `conflicts=none` keys that a node *withholds* after the operator has *given it up*, by `force` or `--stopped`.
+"""The `conflicts=none` keys that a node *withholds* after the operator has *given it up*: removed it as lost, with
+`force` or `--stopped`.
 
-They may hold transactions that the cluster has lost. Handing them over key by key could apply half of one, if other
-lost nodes have the remaining keys or the cluster has overwritten them. So the node neither serves nor removes any key
-of a bucket that may have had transactions, unless it runs with `--accept-partial-transactions`.
+These keys may hold transactions that the cluster has lost. Handing them over key by key could apply half of one, if
+other lost nodes have the remaining keys or the cluster has overwritten them. So the node neither serves nor removes any
+key of a bucket that may have had transactions, unless it runs with `--accept-partial-transactions`.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class Withheld:
         self.given_up = False
         """True if the operator has given this node up. Hot paths check only this flag."""
         self.buckets: set[bytes] = set()
-        """The buckets in which this node, after leaving, has found records to withhold. Their number is bounded."""
+        """The buckets in which this node has found records to withhold since it left; at most `BUCKETS_NAMED_MAX`."""
         self.on_ring()
 
     def on_ring(self) -> None:
@@ -36,7 +37,7 @@ class Withheld:
             plan, given_up = ring.transition, me in ring.stopped
             self._leaves_in_order = plan is not None and plan.stage == Stage.READ_NEW and me in plan.leaving
             self._leaves_in_order &= not given_up
-        else:  # A node whose region left normally also has `owes_since_ms` set, but was not given up.
+        else:  # `owes_since_ms` marks a node that was given up, but also one whose whole region left normally.
             owes = any(gone.number == me and gone.owes_since_ms > LONG_AGO_MS for gone in ring.departed)
             given_up = owes and not self._leaves_in_order
         self.given_up = given_up and not self._ports.options.accept_partial_transactions
