@@ -34,9 +34,9 @@ SUSPICION_RATIO: Final = 0.5
 SLOW_MS: Final = 250.0
 """An answer that takes this much longer than the peer's distance is too late to count as a success."""
 RELATIVELY_SLOW: Final = 8.0
-"""A peer is slow if its latency, less its distance, is this many times the median of all peers."""
+"""A peer is slow if its latency beyond its distance exceeds this multiple of the median for all peers."""
 RELATIVELY_SLOW_MIN_MS: Final = 10.0
-"""A peer whose latency, less its distance, is below this is never slow."""
+"""A peer is never slow if its latency exceeds its distance by less than this."""
 TICK_INTERVAL_MS: Final = 100.0
 PROBE_INTERVAL_MIN_MS: Final = 100.0
 PROBE_INTERVAL_MAX_MS: Final = 5_000.0
@@ -44,13 +44,14 @@ LATENCY_WEIGHT: Final = 0.05
 BOOTSTRAPPING_MS: Final = 2_000.0
 """Reads avoid a peer for this long after it has reported that it is bootstrapping."""
 DISTANCE_WINDOW_MS: Final = 30_000.0
-"""Distance is the minimum over one or two such windows. A peer whose route gets longer counts as slow until then."""
+"""A peer's distance is its shortest round trip in the current and the previous window of this length. If its route gets
+longer, the peer counts as slow until the old minimum expires."""
 NEAR_MS: Final = 5.0
-"""Distances up to this affect only the order in which peers are asked."""
+"""A peer within this distance is near: its distance affects the order of reads, but extends no timeout."""
 FARTHER: Final = 2.0
-"""A peer ranks as farther than another if its fastest answer takes this many times the other's usual latency."""
+"""Reads ask peer B after peer A only if B's fastest answer takes this many times as long as A's usual one."""
 FARTHER_MIN_MS: Final = 2.0
-"""A peer ranks as farther than another only if its fastest answer also takes at least this much longer."""
+"""In addition to the ratio `FARTHER`, the two peers' round trips must differ by at least this much."""
 JITTER: Final = 1.25
 """Answers from a distant peer usually take up to this many times its distance."""
 DISTANT_PROBE_INTERVAL_MS: Final = 1_000.0
@@ -96,13 +97,14 @@ class FailureDetector:
         self.silent: dict[int, bool] = self._silence.peers
         """The peers that are silent, or were a moment ago. This dictionary is updated in place."""
         self.bootstrapping: dict[int, float] = {}
-        """The peers that are bootstrapping, each with the time until which that is assumed."""
+        """Maps each bootstrapping peer to the time until which reads avoid it."""
         self.slow: dict[int, int] = {}
         """The peers that were much slower than the others at the last tick."""
         self.distant: dict[int, float] = {}
         """The expected round trip of each peer that is farther away than `NEAR_MS`."""
         self.farther: dict[int, int] = {}
-        """The peers that are clearly farther than the nearest ones, each with its place (from 1) in the read order."""
+        """Maps each peer that is clearly farther than the nearest ones to its distance group. Reads ask group 1 before
+        2."""
         self.suspects: dict[int, bool] = {}
         """The connected peers that are suspected. Empty in a healthy cluster."""
 
@@ -135,7 +137,8 @@ class FailureDetector:
         self._silence.forget(peer)
 
     def on_answer(self, peer: int, latency_ms: float, weight: int = 1) -> None:
-        """Record that `peer` answered after `latency_ms`. The answer stands for `weight` requests."""
+        """Record that `peer` answered after `latency_ms`. Only a sample is timed, so this counts as `weight`
+        answers."""
         state = self._peers.get(peer)
         if state is None:
             return
@@ -151,7 +154,8 @@ class FailureDetector:
 
     def _come_nearer(self, peer: int, state: _Peer, distance_ms: float) -> None:
         if state.distance_ms < inf:
-            # The average was measured over a longer path, so shorten it by the same amount.
+            # The peer's distance has dropped. Its average latency still includes the old distance, so subtract the
+            # difference.
             state.latency_ms = max(distance_ms, state.latency_ms - (state.distance_ms - distance_ms))
         elif distance_ms > NEAR_MS:
             self.distant[peer] = JITTER * distance_ms
@@ -230,7 +234,8 @@ class FailureDetector:
         return max(0.0, waited_ms - self.distant.get(peer, 0.0))
 
     def _farther_peers(self) -> dict[int, int]:
-        """Group the peers by distance. To ignore noise, a peer's best latency must exceed nearer peers' usual one."""
+        """Compute `farther`. A new group begins where a peer's best latency clearly exceeds the last group's usual
+        one."""
         known = {peer: state for peer, state in self._peers.items() if state.distance_ms < inf}
         least_ms = {peer: state.latency_ms if peer in self.slow else state.distance_ms for peer, state in known.items()}
         farther: dict[int, int] = {}
@@ -256,7 +261,7 @@ class FailureDetector:
         others = len(self._peers)
         far = {peer for peer in self.distant if peer in self.farther}
         if others - len(far) < 2:
-            far.clear()  # One near peer is too few to show that this node's network works.
+            far.clear()  # One near peer cannot show whether this node's own network works, so count far peers too.
         return self._silence.judge(judged_ms, usual_ms, others - len(far), now_ms, far)
 
     def on_own_stall(self, now_ms: float) -> None:
@@ -264,7 +269,7 @@ class FailureDetector:
         self._stalled_until_ms = now_ms
 
     def due_probes(self, now_ms: float) -> list[int]:
-        """The suspected, slow, silent and distant peers to probe now. Each probe of a suspect doubles its interval."""
+        """Return the suspected, slow, silent and distant peers that are due a probe. Probes of a suspect back off."""
         due = []
         unwell = {*self.suspects, *self.slow, *self.silent}
         for peer in sorted(unwell | self.distant.keys() | self.farther.keys()):

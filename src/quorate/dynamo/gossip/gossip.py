@@ -60,16 +60,16 @@ assert STATE_BYTES_MAX <= STATES_BYTES_MAX
 assert _CLOCK_MAX < GENERATION_MAX
 
 RingRank = tuple[Count, Count]
-"""A ring's *rank*, which orders rings: how often an operator has forced one (`quorate force`), then its version."""
+"""A ring's *rank*, by which rings are ordered: (how many rings `quorate force` has imposed, the ring's version)."""
 
 
 class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
     """What a node publishes about itself. New fields go at the end, with defaults."""
 
     confirmed: RingRank
-    """The newest ring that the node has stored durably. It will never use an older one again, even after a restart."""
+    """The rank of the newest ring that the node has stored durably. The node never returns to an older ring."""
     bootstrapped: RingRank
-    """The latest ring change for which the node has copied its new data, as the ring that began it; or (0, 0)."""
+    """The rank of the ring that began the last membership change whose data the node has copied; (0, 0) if none."""
     leaving: bool
     """Unused and always false. The field keeps its place in the wire format."""
     peer_address: Text
@@ -81,7 +81,7 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
     """The highest feature level (`base.feature_level`) that the node's release supports."""
     wire_version_min: Count = FEATURE_LEVEL_MIN
     lacks_writes: bool = False
-    """True if the node is bootstrapping, has failed to, or is still owed hints by other members."""
+    """True if the node may lack writes: its bootstrap is running or has failed, or other members hold hints for it."""
 
 
 class MemberState(msgspec.Struct, array_like=True, frozen=True):
@@ -89,7 +89,7 @@ class MemberState(msgspec.Struct, array_like=True, frozen=True):
 
     number: Number
     id: Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
-    """The member's UUID. The number alone could match a member of another ring."""
+    """The member's UUID. It is needed because a member of another ring may have the same number."""
     generation: Annotated[int, msgspec.Meta(ge=0, le=GENERATION_MAX)]
     """Increases each time the member starts (`next_generation`)."""
     sequence: Annotated[int, msgspec.Meta(ge=0, le=SEQUENCE_MAX)]
@@ -107,7 +107,7 @@ class GossipSyn(PeerMessage, frozen=True, tag=39):
 
 
 class GossipDigest(PeerMessage, frozen=True, tag=40):
-    """The sender's `DIGEST_ENTRY` for each state in the groups that differ. `groups` has a bit for each such group."""
+    """Answers a `GossipSyn`. `groups` has a bit for each differing group, and `entries` lists those groups' states."""
 
     ring: RingRank
     groups: Annotated[int, msgspec.Meta(ge=0, lt=1 << GROUPS)]
@@ -137,7 +137,8 @@ class Heard(msgspec.Struct, frozen=True):
     changed: tuple[int, ...] = ()
     """The members whose states were updated."""
     refuted: bool = False
-    """True if this node raised its generation above an old state of its own. The caller must store the new one."""
+    """True if this node raised its generation to supersede an old state of its own. The caller must store the new
+    generation."""
     ignored: int = 0
     """The number of states that were malformed, impossible, or not from a member of this node's ring."""
 
@@ -208,7 +209,8 @@ class StateTable:
         return self._members.get(state.number) == state.id
 
     def take(self, encoded: bytes, state: MemberState) -> bool:
-        """Store `state` (as bytes: `encoded`) if it is newer than the known one. Returns True if it was stored."""
+        """Store `state`, whose bytes are `encoded`, if it is newer than the known one. Returns True if it was
+        stored."""
         assert self.welcomes(state)
         entry, known = _Entry(encoded, state), self._entries.get(state.number)
         if known is not None and (entry.version, encoded) <= (known.version, known.encoded):
@@ -372,7 +374,10 @@ class Gossip:
         return GossipStates(self._ring, self._page(newer), wanted) if newer or wanted else None
 
     def _page(self, numbers: Sequence[int]) -> list[bytes]:
-        """As many states of the members `numbers` (ascending) as fit in a message, resuming after the last one sent."""
+        """Return as many states of the members `numbers` as fit in one message. `numbers` must be ascending.
+
+        The list starts after the member whose state was sent last, so that every state gets its turn.
+        """
         states: list[bytes] = []
         room = STATES_BYTES_MAX
         after = [number for number in numbers if number > self._sent_last]
@@ -404,12 +409,12 @@ class Gossip:
         return Heard(answer, ring_newer, tuple(changed), refuted, ignored)
 
     def _refute(self, encoded: bytes, state: MemberState) -> bool:
-        """If `state`, from a peer, is newer than this node's own, move to a higher generation and return True."""
+        """Handle a peer's copy of this node's own state. If the copy is newer, raise the generation and return True."""
         own = self._own
         if (state.generation, state.sequence, encoded) <= (own.generation, own.sequence, self._own_encoded):
             return False
         if state.generation == GENERATION_MAX:
-            # No higher generation exists, and this node cannot have written that state. Ignore it.
+            # Ignore the state: no generation could supersede it, and this node cannot have written it.
             return False
         self._become(MemberState(own.number, own.id, state.generation + 1, 0, own.facts))
         return True

@@ -49,7 +49,8 @@ class GossipRounds:
         lacks_writes: Callable[[], bool],
         on_time: Callable[[int, int], None],
     ) -> None:
-        """`lacks_writes()` supplies `MemberFacts.lacks_writes`. `on_time(member, wall_ms)` receives peers' clocks."""
+        """`lacks_writes()` is true while this node may lack writes. `on_time(member, wall_ms)` gets peers' clock
+        times."""
         self._ports = ports
         self._view = rings.view
         self._rings = rings
@@ -58,7 +59,7 @@ class GossipRounds:
         self._own = own
         self._software = software
         self.bootstrapped: RingRank = NOT_BOOTSTRAPPED
-        """The latest ring change for which this node has copied its new data, as the ring that began it."""
+        """The rank of the ring that began the last membership change whose data this node has finished copying."""
         self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
         self.on_ring()
 
@@ -120,7 +121,8 @@ class GossipRounds:
             self._ports.transport.send(begun[0], replace(begun[1], wall_ms=self._ports.clock.wall_ms()))
 
     def _next_generation(self) -> int:
-        raw = load_whole(self._ports.engine, GENERATION_KEY)  # If it is damaged, use the wall clock alone.
+        # None if damaged: the wall clock then sets the generation.
+        raw = load_whole(self._ports.engine, GENERATION_KEY)
         previous = 0 if raw is None else int.from_bytes(raw, "big")
         generation = next_generation(previous, self._ports.clock.wall_ms())
         self._persist(generation)

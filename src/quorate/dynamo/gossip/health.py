@@ -22,10 +22,10 @@ PROBE_TIMEOUT_MS = 1_000.0
 
 
 class _ProbeOperation:
-    """One probe in flight. An answer clears any suspicion of the peer.
+    """One probe (a ping) in flight. An answer clears any suspicion of the peer.
 
-    A timeout counts against a peer that is not yet suspected. Reads avoid slow and silent peers, so without probes a
-    node that only reads would learn nothing more about them.
+    A timeout counts towards suspecting the peer. Reads avoid slow and unresponsive peers, so without probes a node that
+    only reads would never find out that such a peer has failed or recovered.
     """
 
     __slots__ = ("_member", "_peers", "_ports", "_requests", "_sent_ms", "id")

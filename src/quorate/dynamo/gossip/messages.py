@@ -13,7 +13,7 @@ class ProbeReply(PeerMessage, frozen=True, tag=17):
 
 
 class Probe(PeerMessage, frozen=True, tag=16):
-    """Asks for an empty reply, to measure a peer that is suspected, slow, silent or distant."""
+    """A ping. The failure detector sends it to measure a peer that reads avoid, such as a slow or distant one."""
 
     id: Count
 

@@ -19,7 +19,7 @@ from quorate.net.messages import PeerMessage
 from quorate.net.requests import TICK_MS, RequestTable
 
 LATE_MS: Final = TICK_MS / 2
-"""If the request timer fires this late, answers may be waiting unread, so no peer is judged unresponsive."""
+"""If the request timer fires later than this, skip the check for unresponsive peers: their answers may be unread."""
 OPERATIONS_CHECKED_MAX: Final = 512
 """One check for unresponsive peers examines at most this many of the oldest requests in flight."""
 
@@ -34,7 +34,7 @@ class Peers:
         self.own_number = ports.number
         self.detector = FailureDetector()
         self.disconnected: dict[int, float] = dict.fromkeys(view.other_numbers, ports.clock.monotonic_ms())
-        """The members without a usable connection, each with the monotonic time at which it was lost."""
+        """Maps each member without a usable connection to the monotonic time at which the connection was lost."""
         self.requests = RequestTable(ports.clock, ports.scheduler, ports.rng, self.on_stall, self._check_silence)
         checks = Checks(view.ring.partitions, ports.clock, lambda: view.ring.last_number)
         self.dispatch = Dispatch(self.requests.pending, checks)
@@ -50,7 +50,8 @@ class Peers:
         return member not in self.disconnected
 
     def usable(self, member: int) -> bool:
-        """True if `member` is connected and not suspected. This node itself is usable unless it is read-only."""
+        """True if `member` is connected and not suspected to have failed. This node is usable unless it is
+        read-only."""
         if member == self.own_number:
             return not self._read_only_mode.reason
         return member not in self.disconnected and member not in self.detector.suspects
@@ -76,11 +77,11 @@ class Peers:
         return self._healthy_first(members, self.detector.farther)
 
     def in_order(self, members: tuple[int, ...]) -> list[int]:
-        """Return the connected `members`, healthy ones first. Distance is ignored, so all nodes choose the same one."""
+        """Return the connected `members`, healthy ones first. Ignoring distance makes all nodes prefer the same one."""
         return self._healthy_first(members, self.detector.slow)
 
     def _healthy_first(self, members: tuple[int, ...], later: Mapping[int, int]) -> list[int]:
-        """Sort the connected `members` by health, and equally healthy ones by their rank in `later`."""
+        """Sort the connected `members` by health. Among equally healthy ones, a higher value in `later` sorts later."""
         detector = self.detector
         suspects, silent, bootstrapping = detector.suspects, detector.silent, detector.bootstrapping
         if not self.disconnected:
@@ -133,7 +134,7 @@ class Peers:
             self.disconnected.setdefault(member, now_ms)
 
     def on_round_trip(self, member: int, is_read: bool, waited_ms: float, weight: int, now_ms: float) -> None:
-        """Record the latency of a replica's answer. Latencies are sampled, so this one stands for `weight` requests."""
+        """Record the latency of a replica's answer. Only a sample is timed, so this answer counts `weight` times."""
         self.detector.on_answer(member, waited_ms, weight)
 
     def on_stall(self, now_ms: float) -> None:

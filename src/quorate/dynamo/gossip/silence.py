@@ -1,10 +1,11 @@
 """Detects within tens of milliseconds that a peer has stopped responding.
 
-Suspicion needs requests to time out, which takes about a second. Until then, some reads would wait for the stopped
-peer. A peer is *silent* sooner: when it owes an answer and sends no bytes at all. Reads then go to other replicas.
-Writes still go to the peer and no fallback replaces it, so a short pause costs it nothing.
+The failure detector suspects a peer only after requests time out, which takes about a second. Until then, some reads
+would wait for the stopped peer. A peer is *silent* sooner: when it owes an answer and sends no bytes at all. Reads then
+go to other replicas. Writes still go to the peer and no fallback replaces it, so it misses no write in a short pause.
 
-- The silence must last `SILENT_MS`, and `TIMES_USUAL` times the peer's usual latency. Its distance does not count.
+- The silence must last `SILENT_MS`, and `TIMES_USUAL` times the peer's usual latency. The network round trip to a
+  distant peer is subtracted first.
 - If more than half of the near peers are silent, none is treated as silent: the fault is probably this node's.
 - A peer that responds again is avoided for as long as its silence lasted, up to `ASIDE_MS_MAX`. Otherwise a peer that
   runs only in brief bursts would be trusted again after each one.

@@ -37,7 +37,7 @@ class Delivery:
         self.redirected = redirected
         self.began_ms = now_ms
         self.skipped_start = bool(after)
-        """True if the pass began after a hint that had failed, and so skips the earlier hints."""
+        """True if this pass began in the middle of the hints, after the one at which the previous pass failed."""
         self.after = after
         """The stored key of the last hint that was read."""
         self.in_flight = self.bytes_in_flight = self.delivered = 0
@@ -73,11 +73,11 @@ class Handoff:
         self._ports.scheduler.call_later(PASS_INTERVAL_MS, look)
 
     def delivers_to(self, replica: int) -> bool:
-        """True while a pass for `replica` is running. Anti-entropy would then send it the same records again."""
+        """True while hints are being delivered to `replica`. Anti-entropy waits, to avoid sending the same records."""
         return replica in self._deliveries
 
     def owes(self) -> list[int]:
-        """The replicas that have not been offered their hints yet. Each receives this list when it connects."""
+        """The replicas for which this node has hints that it has not tried to deliver since they last connected."""
         return [replica for replica in self._storage.hints.by_replica if replica not in self._served]
 
     def on_disconnected(self, replica: int) -> None:
@@ -101,7 +101,7 @@ class Handoff:
         if now_ms < self._detour_ms.setdefault(replica, now_ms + self._ports.options.hint_home_awaited_ms):
             return False
         if 2 * sum(map(self._peers.connected, self._view.other_numbers)) + 2 < len(self._view.names):
-            return False  # This node is in the minority, so it is the one that is cut off.
+            return False  # This node reaches only a minority, so it, not the replica, is cut off.
         self._detour_ms[replica] = now_ms + DETOUR_INTERVAL_MS
         return True
 
@@ -147,7 +147,7 @@ class Handoff:
         self._pump(delivery)
 
     def _hand_over(self, delivery: Delivery, stored_key: bytes, stored: bytes) -> None:
-        """Send a hint, or drop it if it is damaged: the replica would close the connection on receiving it."""
+        """Send a hint. A damaged hint is dropped instead, because it would make the replica close the connection."""
         try:
             hint = unpack_hint(stored_key, stored)
             record_of(stored_key, hint)
@@ -181,14 +181,15 @@ class Handoff:
         gather.send({member: self._message(gather.id, member, key, hint, timeout_ms) for member in others})
 
     def _targets(self, delivery: Delivery, key: bytes) -> list[int]:
-        """The members that must all store a hint before it is removed, possibly this node. Empty: it stays for now."""
+        """The members that must all store the hint for `key` before it is removed. If empty, the hint is kept."""
         placement = self._view.placement_of(key)
         if delivery.redirected or delivery.replica not in placement.all_replicas:
             return [member for member in placement.write_replicas if member != delivery.replica]
         return [delivery.replica]
 
     def _message(self, number: int, member: int, key: bytes, hint: Hint, timeout_ms: int) -> PeerMessage:
-        """The `Write` that delivers a hint. It uses the bucket's current flags: outdated ones might drop siblings."""
+        """Build the `Write` that delivers a hint. It has the bucket's current flags, since old ones may drop
+        siblings."""
         return Write(number, timeout_ms, self._view.version, key, hint.body, self._view.bucket_of(key).flags)
 
     def _merge_here(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
@@ -212,7 +213,7 @@ class Handoff:
         self._on_outcome(delivery, stored_key, stored, gone=True)
 
     def _on_outcome(self, delivery: Delivery, stored_key: bytes, stored: bytes, *, gone: bool) -> None:
-        """Called once for each hint that was read. If `gone`, the hint is no longer needed."""
+        """Finish with one hint, whether or not it was delivered. If `gone`, it is no longer needed and is removed."""
         replica, key = split_hint_key(stored_key)
         delivery.in_flight -= 1
         delivery.bytes_in_flight -= len(stored)
@@ -222,7 +223,7 @@ class Handoff:
             except StorageError:
                 delivery.failed = True
         elif replica in self._view.names and self._targets(delivery, key) == [replica]:
-            # The replica would refuse the next hints too, so end the pass. A redirected pass continues.
+            # The intended replica failed to store this hint, and would probably fail the next ones too. End the pass.
             delivery.failed = True
             self._failed_at[replica] = stored_key
         if self._deliveries.get(replica) is delivery and delivery.in_flight < HINTS_IN_FLIGHT_MAX // 2:

@@ -18,9 +18,9 @@ _CHECK_BYTES = 8
 
 class Hint(msgspec.Struct, array_like=True, frozen=True, gc=False):
     flags: Small
-    """The flags of the `Write` that was stored. Delivery uses the bucket's present flags instead."""
+    """The flags of the write that created the hint. They are not used: delivery takes the bucket's current flags."""
     actor: Hash
-    """This node's name in the record's version vector (`dynamo.versions.actor`) if it coordinated the write, else 0."""
+    """If this node coordinated the write, its id in the record's version vector (`dynamo.versions.actor`). Else 0."""
     body: bytes
     """The encoded record."""
 
@@ -56,7 +56,7 @@ def unpack_hint(stored_key: bytes, stored: bytes) -> Hint:
 
 
 def record_of(stored_key: bytes, hint: Hint) -> Record:
-    """Decode the record in `hint`. Raises `DamagedRecord` if that fails: early releases stored hints unchecked."""
+    """Decode the record in `hint`. Raises `DamagedRecord` if it is invalid, which early releases did not check."""
     try:
         return decode_record(hint.body)
     except msgspec.DecodeError as error:

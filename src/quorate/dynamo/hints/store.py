@@ -31,7 +31,7 @@ class Backlog:
         self.hints = 0
         self.size_bytes = 0
         self.since_ms = now_ms
-        """No hint that this process has stored is older than this, on the monotonic clock."""
+        """The monotonic time since which these hints have been waiting. Hints found at startup count from then."""
 
 
 class DecodedHint(NamedTuple):
@@ -40,7 +40,7 @@ class DecodedHint(NamedTuple):
 
 
 class HintStore:
-    """Holds at most one hint for each replica and key. It counts them at start, so the limit survives restarts."""
+    """Holds at most one hint for each replica and key. It sums their sizes at startup to enforce the byte limit."""
 
     def __init__(self, ports: Ports, commits: CommitQueue, values: Values) -> None:
         self._ports = ports
@@ -50,7 +50,7 @@ class HintStore:
         self.size_bytes = 0
         self.by_replica: dict[int, Backlog] = {}
         self.in_memory: Counter[bytes] = Counter()
-        """The keys of records that this node is resending from memory. Like hints, they may still reach a replica."""
+        """The keys of writes that this node is resending from memory. `holds` treats them as hints."""
         for stored_key, stored in ports.engine.scan(Space.HINTS, b"", b"\xff\xff\xff"):
             self._add(split_hint_key(stored_key)[0], 1, len(stored_key) + len(stored))
 
@@ -92,7 +92,7 @@ class HintStore:
         )
 
     def _merged(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
-        """Merge a new hint into the stored one. All siblings stay, because the replica resolves them."""
+        """Merge a new hint into the stored one. All siblings are kept, and the replica resolves them on delivery."""
         record, actor = self._values.merged(key, old.record, new.record), new.hint.actor
         if remembers(old.hint.actor, old.record.clock, record.clock):
             actor = actor or old.hint.actor
@@ -102,7 +102,7 @@ class HintStore:
         """Called before `new` is queued, so that a subclass can add writes to the same batch."""
 
     def remove_if_unchanged(self, stored_key: bytes, stored: bytes) -> bool:
-        """Remove a hint. False, and nothing is removed, if its bytes are no longer `stored`."""
+        """Remove a hint if its bytes still equal `stored`. Returns False if the hint has changed or is gone."""
         if self._commits.get_hint(stored_key) != stored:
             return False
         self._add(split_hint_key(stored_key)[0], -1, -len(stored_key) - len(stored))
@@ -137,10 +137,11 @@ class HintStore:
         return any(self._commits.get_hint(hint_key(replica, key)) is not None for replica in self.by_replica)
 
     def held(self, replicas: Sequence[int], key: bytes, actor_of: int = 0) -> tuple[Record | None, int]:
-        """Merge this node's hints of `key` for `replicas`. Also returns the actor that a put may reuse, or 0.
+        """Return the merge of this node's hints of `key` for `replicas`, and the actor that a put may reuse (0: none).
 
-        That actor (`dynamo.versions.actor`) comes only from the hint for the replica `actor_of`. Another hint may lack
-        some of its writes, and a put that built on it would repeat a version number.
+        An actor is this node's id in a version vector (`dynamo.versions.actor`). Only the actor in the hint for the
+        replica `actor_of` is reused. Other hints may lack some of that actor's writes, so a put based on them could
+        repeat a version number.
         """
         if not self.by_replica:
             return None, 0
@@ -158,7 +159,7 @@ class HintStore:
         return record, actor
 
     def held_written(self, replicas: Sequence[int], key: bytes) -> Record | None:
-        """Like `held`, but first writes queued hints, so that a crash cannot undo what a client or peer is shown."""
+        """Merge the hints as `held` does, but flush them first, so that a crash cannot undo what a reader has seen."""
         if not self.by_replica:
             return None
         for replica in replicas:
@@ -166,7 +167,7 @@ class HintStore:
         return self.held(replicas, key)[0]
 
     def _read(self, stored_key: bytes) -> tuple[DecodedHint | None, int]:
-        """The hint and its size with its key. A damaged hint is returned as None, with its size."""
+        """Return the hint and the bytes that it and its key occupy. The hint is None if it is absent or damaged."""
         stored = self._commits.get_hint(stored_key)
         if stored is None:
             return None, 0

@@ -37,7 +37,7 @@ LEFT: Final = "this node has left the cluster, and no replica can be reached fro
 
 
 class Coordinator:
-    """Serves the paper's get and put. The paths in `node/` extend it, and override its protected methods."""
+    """Serves the paper's get and put. Subclasses in `quorate.node` add features by overriding its protected methods."""
 
     def __init__(self, parts: Parts) -> None:
         self.parts: Final = parts
@@ -47,12 +47,14 @@ class Coordinator:
         self.load: Final = parts.load
         self.restart_get: Callable[[GetRequest, GetReply], None] = self._restart_get
         self.restart_put: Callable[[Any, PutReply], None] = self._restart_put
-        """These two callbacks serve a request again from the beginning if the ring changes while it runs."""
+        """`restart_get` and `restart_put` serve a request again from the beginning if the ring changes while it
+        runs."""
 
     # --- Gets ---
 
     def get(self, get: Get) -> None:
-        """Read a key from r replicas, here if this node is one of them, and otherwise through one."""
+        """Read a key from r replicas. This node coordinates if it is a replica, and otherwise forwards the get to
+        one."""
         refusal = self.refusal("r", get.r, get.bucket.n)
         if refusal is not None:
             get.reply(self.load.get_failed(refusal))
@@ -87,14 +89,15 @@ class Coordinator:
             why = "no replica of this key could be reached"
             get.reply(self.load.get_failed(self.peers.failure("unavailable", why, list(placement.read_replicas))))
             return
-        # A node that never takes this key's writes, such as one in another region, must not count towards r.
+        # If this node cannot hold hints for the key (say, in another region), its own empty answer must not count
+        # towards r. So require one more answer.
         r = get.r if placement.may_act_as_fallback else get.r + 1
         self.new_get(get.bucket, placement, get.key, r, get.timeout_ms).start(get.reply)
 
     # --- Puts: which node coordinates ---
 
     def put(self, put: Put) -> None:
-        """Write a new version to w nodes, here if this node is a replica, and otherwise through one."""
+        """Write a new version to w nodes. This node coordinates if it is a replica, and otherwise forwards the put."""
         refusal = self.refusal("w", put.w, put.bucket.n_max)
         size_bytes, limit = len(put.request.value), self.ports.options.value_bytes_max
         if refusal is None and size_bytes > limit:
@@ -111,7 +114,8 @@ class Coordinator:
         put.reply(self.load.put_failed(failure))
 
     def _refuse_unchecked(self, put: Put, failure: Failure) -> None:
-        """Refuse a put before `_route`. A subclass may report a permanent error instead of `failure`."""
+        """Refuse a put that failed the first checks. A subclass may check further, and report a permanent error
+        instead."""
         self.refuse(put, failure)
 
     def _route(self, put: Put, size_bytes: int) -> None:
@@ -122,7 +126,8 @@ class Coordinator:
             self._forward_put(put)
 
     def _is_good_coordinator(self, put: Put) -> bool:
-        """True for a replica of the key, unless it is bootstrapping and may lack versions that the put must replace."""
+        """True if this node is a replica of the key. False if it is bootstrapping and the put needs its missing
+        data."""
         bootstrap = self.parts.bootstrap
         if put.partition not in bootstrap.partitions:
             return put.placement.coordinates
@@ -139,12 +144,12 @@ class Coordinator:
             self._new_forward(put).start(self._put_as_fallback, self.restart_put)
 
     def _new_forward(self, put: Put) -> ForwardOperation:
-        # All nodes prefer the same replica, so the puts of one pipeline take effect in their order.
+        # Always prefer the same replica, so that a client's pipelined puts take effect in the order they were sent.
         replicas = self.peers.in_order(put.placement.other_read_replicas)
         return ForwardOperation(self.parts, put, replicas, put.bucket.strict or put.request.strict)
 
     def _cannot_serve(self, job: Job) -> Failure:
-        """The answer to a forwarded request that this node will not coordinate. It is never forwarded again."""
+        """The failure for a forwarded request that this node cannot coordinate. A request is never forwarded twice."""
         why = "it holds no replica of the key"
         if job.placement.coordinates:
             why = self.parts.read_only_mode.no_growth or HELD_BACK
@@ -194,7 +199,7 @@ class Coordinator:
         return plan
 
     def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
-        """The record that a put builds on: a replica's own, or a fallback's hints. Raises `StorageError`."""
+        """Read the record that a put updates: this replica's own, or on a fallback its hints. Raises `StorageError`."""
         storage = self.parts.storage
         if placement.coordinates:
             return storage.records.previous(key)
@@ -202,7 +207,7 @@ class Coordinator:
         return record, marker, NO_PREVIOUS
 
     def _add_version(self, put: Put, found: Previous) -> Coordinated | None:
-        """Build the record that results from the put, without storing it. None: the put needs no new record."""
+        """Build the record that results from the put, without storing it. Returns None if there is nothing to write."""
         bucket = put.bucket
         made = self.parts.storage.versions.coordinate(
             put.key, found, put.request, bucket.ttl_ms, bucket.last_write_wins
@@ -250,7 +255,7 @@ class Coordinator:
 
 
 def refuse_growth(record: Record | None, body: bytes) -> None:
-    """Raise `CallerError` if the oversized `body` is larger than `record`.
+    """Raise `CallerError` if `body`, a new record above the size limit, is larger than the old `record`.
 
     A put that shrinks an oversized record is accepted. Otherwise clients could never merge its siblings.
     """

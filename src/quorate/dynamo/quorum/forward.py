@@ -27,7 +27,7 @@ class ForwardOperation:
     reply_kinds: ClassVar[tuple[type, ...]] = (ForwardReply,)
 
     def __init__(self, parts: Parts, job: Get | Put, replicas: list[int], asks_suspects: bool) -> None:
-        """Tries `replicas` in order. With `asks_suspects`, it tries them even if all are suspected to have failed."""
+        """Prepare to try `replicas` in order. Suspected ones are skipped, unless all are and `asks_suspects` is set."""
         peers = parts.peers
         self.parts = parts
         self.job = job
@@ -51,7 +51,11 @@ class ForwardOperation:
         self.id = 0
 
     def start(self, as_fallback: Callable[[Any], None], restart: Callable[[Any, Any], None]) -> None:
-        """`as_fallback(job)` is called if no replica takes it, and `restart(request, reply)` if the ring changes."""
+        """Send the request to the first target.
+
+        If no replica accepts it, `as_fallback(job)` is called. If the ring changes, `restart(request, reply)` is
+        called.
+        """
         self.as_fallback, self.restart = as_fallback, restart
         parts = self.parts
         parts.load.in_flight += 1
@@ -84,11 +88,11 @@ class ForwardOperation:
             self.parts.rings.when_newer(self.version, self._restart)
         elif kind == "stale":
             self._give_up()
-        # The retry budget keeps the load that one replica sheds from falling on all the others.
+        # Retry after an overload only within the retry budget, or the shed load would overload the other replicas.
         elif self.candidates and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
             self._next_target()
         elif self.may_have_arrived and self.is_put:
-            self._give_up()  # An earlier target may have stored it, so this refusal is not the outcome.
+            self._give_up()  # An earlier target may have stored the put, so report "unknown" and not this refusal.
         else:
             self._finish(failure)
 
@@ -106,7 +110,7 @@ class ForwardOperation:
         return ((self.target, self.sent_ms + self.patience_ms),)
 
     def on_silent(self, member: int) -> None:
-        """If the target stops responding, a get tries the next replica. A put waits: the target may be storing it."""
+        """Handle an unresponsive target. A get tries the next replica. A put waits, as the target may be storing it."""
         if member != self.target or self.is_put or not self.candidates:
             return
         if self.candidates[0] not in self.parts.peers.detector.silent and self.parts.load.retries.take():
@@ -147,15 +151,16 @@ class ForwardOperation:
         return self.parts.load.retries.take()
 
     def _may_take_over(self) -> bool:
-        """True if this node may coordinate the request although a target may be doing so."""
+        """True if this node may coordinate the request itself, even though a target may already be coordinating it."""
         return False
 
     def _should_take_over(self, is_last_third: bool) -> bool:
-        """True if this node should now coordinate. It keeps the last third of the time, in case it is cut off."""
+        """True if this node should stop waiting and coordinate. The last third of the time limit is reserved for
+        that."""
         return is_last_third and self._may_take_over()
 
     def _target_may_wait(self) -> bool:
-        """True if the target delays its answer on purpose, so that lateness says nothing about its health."""
+        """True if the target may delay its answer on purpose, so that a late answer is no sign of a failure."""
         return False
 
     def _message(self, remaining_ms: int) -> PeerMessage:

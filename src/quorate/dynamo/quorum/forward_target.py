@@ -14,11 +14,11 @@ from quorate.dynamo.quorum.jobs import partition_of
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 
 FORWARDS_SEEN_MAX: Final = 65_536
-"""How many forwarded writes a node remembers. It is more than can arrive within a request's time limit."""
+"""How many forwarded writes are remembered to detect duplicates. Fewer arrive within one request's time limit."""
 
 
 class ForwardTarget:
-    """Calls `serve(member, id, request, remaining_ms)`, which must send the `ForwardReply`."""
+    """Passes each valid forwarded request to `serve(member, id, request, remaining_ms)`, which must send the reply."""
 
     def __init__(self, parts: Parts, serve: Callable[[int, int, Any, int], None]) -> None:
         self._parts = parts
@@ -39,7 +39,8 @@ class ForwardTarget:
                 parts.ports.transport.send(member, ForwardReply(message.id, Failure("stale", "the ring has moved on")))
                 return
         if type(message) is not ForwardGet and not self._is_new(member, message.id):
-            # Drop the duplicate: if the original was refused, the client believes that the write was not done.
+            # Drop the duplicate write. If the original was refused, the client was told "not done", which must stay
+            # true.
             parts.ports.count("forwards_repeated")
             return
         try:
@@ -50,11 +51,11 @@ class ForwardTarget:
         self._serve(member, message.id, request, remaining_ms)
 
     def _is_new(self, member: int, number: int) -> bool:
-        """False for a duplicate of a recently forwarded write."""
+        """Remember the forwarded write with the id `number`. Returns False if it is a duplicate of a recent one."""
         seen = self._seen
         if (member, number) in seen:
             return False
         seen[(member, number)] = True
         if len(seen) > FORWARDS_SEEN_MAX:
-            seen.popitem(last=False)  # A plain dict would scan all removed entries to find its first.
+            seen.popitem(last=False)  # Evict the oldest. This is O(1) in an OrderedDict, unlike in a plain dict.
         return True

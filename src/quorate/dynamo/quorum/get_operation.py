@@ -82,7 +82,8 @@ class GetOperation(GetTally):
         self.digest = ABSENT_DIGEST
         """The digest of `merged`, which is the encoded merge of all answers."""
         self.large_bytes = 0
-        """The size of the local record, if large. It counts towards the limit on clients' memory until the reply."""
+        """The size of the local record if it is large, else 0. It counts against the node's memory limit for
+        clients."""
         peers, others = parts.peers, placement.other_read_replicas
         candidates = peers.nearest_first(others, peers.requests.next_rotation()) if others else []
         may_lack_replicas = peers.detector.suspects or len(candidates) < len(others) or not placement.coordinates
@@ -91,7 +92,7 @@ class GetOperation(GetTally):
         super().__init__(r, [parts.ports.number, *candidates[: r - 1]], candidates[r - 1 :])
 
     def _with_fallbacks(self, replicas: list[int]) -> list[int]:
-        """Order the members to ask: usable replicas, then the fallbacks that puts use, then suspected replicas."""
+        """Order the members to ask: healthy replicas, then fallbacks that may hold hints, then suspected replicas."""
         peers, placement = self.parts.peers, self.placement
         usable = [member for member in replicas if peers.usable(member)]
         if len(usable) == len(placement.read_replicas) - placement.coordinates:
@@ -158,10 +159,10 @@ class GetOperation(GetTally):
 
     def _ask(self, member: int, full: bool) -> None:
         ports, placement = self.parts.ports, self.placement
-        if member == ports.number:  # This node is bootstrapping, and no other member is left.
+        if member == ports.number:  # This node is bootstrapping, so it asks itself only as a last resort.
             self._act(self._read_here())
             return
-        remaining_ms = max(1, self.timeout_ms)  # Digests are requested at the start.
+        remaining_ms = max(1, self.timeout_ms)  # Digests are requested first, so the whole time limit is left.
         if full:
             self.outcomes.asked_late(member)
             remaining_ms = max(1, int(self._remaining_ms()))
@@ -177,7 +178,7 @@ class GetOperation(GetTally):
     def on_reply(self, member: int, message: ReadReply) -> None:
         status, body = message.status, message.body
         if status == _OK and not body and member in self.fetching:
-            return  # A duplicated digest reply. Mistaking it for the fetched record would distort the latency.
+            return  # Ignore a duplicate of the digest reply: this get is waiting for that member's full record.
         self.outcomes.answered(member)
         if body and not self._is_usable(member, message):
             return
@@ -230,13 +231,13 @@ class GetOperation(GetTally):
         return [(member, self.outcomes.asked_ms(member)) for member in self.awaited]
 
     def on_silent(self, member: int) -> None:
-        """Ask another member in place of one that has stopped responding, if a budget allows it."""
+        """Ask another member in place of one that has stopped responding, if the hedge or retry budget allows it."""
         if self.answered or not self.unasked or member not in self.awaited:
             return
         load, silent = self.parts.load, self.parts.peers.detector.silent
         answered = len(self.answers)
         if answered < self.needed <= answered + sum(other not in silent for other in self.awaited):
-            return  # A hedge is already on its way.
+            return  # Enough responsive members have already been asked to reach R.
         self.unasked.sort(key=lambda other: other in silent)
         other = self.unasked[0]
         if other not in silent and other not in self.incomplete and (load.hedges.take() or load.retries.take()):
@@ -244,11 +245,12 @@ class GetOperation(GetTally):
             self._ask(self.take_unasked(), True)
 
     def on_time(self) -> None:
-        """The first call hedges, later ones retry every `retry_ms`, and the last one is the deadline."""
+        """Handle this get's timer. It fires first to hedge, then every `retry_ms` to retry, and last at the
+        deadline."""
         peers, ports = self.parts.peers, self.parts.ports
         retry_ms, hedge_ms = ports.options.retry_ms, 0.0
         distant = peers.detector.distant
-        if distant:  # Allow for the round trip to the nearest awaited member.
+        if distant:  # Delay hedges and retries by the round trip to the nearest member that has yet to answer.
             nearest_ms = min([distant.get(member, 0.0) for member in self.awaited], default=0.0)
             retry_ms += nearest_ms
             hedge_ms = min(max(nearest_ms, peers.patience_ms(self.unasked[:1])), retry_ms)
@@ -272,7 +274,8 @@ class GetOperation(GetTally):
         parts.peers.requests.remind(self.id, min(next_ms, self.timeout_ms - waited_ms))
 
     def _may_ask(self, hedging: bool) -> bool:
-        """True if another member can be asked. A hedge skips a bootstrapping one, which may lack the value."""
+        """True if another member is left to ask. A hedge never goes to a bootstrapping one, which may lack the
+        value."""
         return bool(self.unasked) and not (hedging and self.unasked[0] in self.incomplete)
 
     def _remaining_ms(self) -> float:
@@ -281,7 +284,7 @@ class GetOperation(GetTally):
     # --- Merging and replying ---
 
     def _finish(self) -> int:
-        """Merge R answers and reply. Returns DONE, or the next step if the answers do not suffice after all."""
+        """Merge the R answers and reply. Returns DONE, or the next step if they prove unreadable or inconclusive."""
         try:
             record = self._merge()
         except _Unreadable as found:
@@ -417,7 +420,7 @@ class GetOperation(GetTally):
     def _repair(self, behind: list[int]) -> None:
         """Send the merged record to the outdated replicas among `behind`. This creates no version."""
         parts = self.parts
-        # Under a newer ring, the key may have other replicas, and the bucket another way to resolve conflicts.
+        # Skip the repair if the ring has changed: the key's replicas or its bucket's conflict setting may differ now.
         if self.version != parts.view.version or self.is_far or self._is_held_back():
             return
         behind = [member for member in behind if member in self.placement.read_replicas]

@@ -1,11 +1,12 @@
 """Decides from the replicas' answers what a get does next (SOSP 2007, §4.5).
 
 The coordinator contributes its whole record, and the others a digest, so a get usually moves no value between nodes.
-When R have answered, the record behind each unknown digest must be fetched. "Absent" is an answer, and a failure is
-not.
+When R have answered, the record behind each unknown digest must be fetched. A replica that reports "absent" counts
+towards R, and one that fails does not.
 
-Fallbacks and bootstrapping replicas are *incomplete*. Their answers count towards R if some answer has a value, but
-never towards "not found". That holds even for a fallback's tombstone, which may cover none of the replicas' versions.
+Fallbacks and bootstrapping replicas are *incomplete*: they may lack writes. Their answers count towards R if some
+answer has a value, but never towards "not found". Even a fallback's tombstone proves nothing, because the replicas may
+hold versions that it does not replace.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ ASK_ANOTHER: Final = 4
 
 
 class GetTally:
-    """The answers to one get. `unasked` has the members in reserve, nearest first."""
+    """Collects the answers to one get. `unasked` lists the members that can still be asked, nearest first."""
 
     __slots__ = (
         "answers",
@@ -45,7 +46,7 @@ class GetTally:
         self.unasked = unasked
         self.answers: dict[int, int] = {}
         self.digests: list[int] = []
-        """The distinct digests received so far. There is nearly always one, so no answers need comparing."""
+        """The distinct digests received so far. Usually there is only one, which means that all answers agree."""
         self.bodies: dict[int, bytes] = {ABSENT_DIGEST: b""}
         self.incomplete: list[int] = []
         """The members whose answers cannot prove "not found". It is empty in a healthy cluster."""
@@ -65,7 +66,8 @@ class GetTally:
         return self._verdict()
 
     def on_incomplete(self, member: int, digest: int, body: bytes) -> int:
-        """Count the answer of a bootstrapping replica, but only if no other member is left to ask."""
+        """Handle a bootstrapping replica's answer. It counts only as a last resort, so other members are tried
+        first."""
         if member in self.incomplete or not (self.unasked or len(self.awaited) > 1):
             self.incomplete.append(member)
             return self.on_answer(member, digest, body)
@@ -78,7 +80,7 @@ class GetTally:
         if member in self.awaited:
             self.awaited.remove(member)
         elif member in self.answers and self.answers[member] not in self.bodies:
-            # It sent a digest, but failed before sending the record, so its answer is useless.
+            # The member sent a digest, but failed before sending its record. Discard that answer.
             del self.answers[member]
         else:
             return WAIT
@@ -92,7 +94,7 @@ class GetTally:
         return FAIL
 
     def pass_over(self, digest: int) -> list[int]:
-        """Reopen a finished get, because the record with `digest` is unreadable. Returns the members that sent it."""
+        """Undo the verdict DONE, because the record with `digest` is unreadable. Returns the members that sent it."""
         self.decided = False
         del self.bodies[digest]
         return [member for member, answered in self.answers.items() if answered == digest]
@@ -104,11 +106,11 @@ class GetTally:
         return FAIL
 
     def proves_absence(self) -> bool:
-        """True if R complete replicas have answered."""
+        """True if "not found" can be trusted: R replicas that are not `incomplete` have answered."""
         return sum(member not in self.incomplete for member in self.answers) >= self.needed_for_absence
 
     def hear_more(self) -> int:
-        """Reopen a finished get whose answers neither have a value nor prove "not found". Returns the next step."""
+        """Undo the verdict DONE, because no answer has a value and too few prove "not found". Returns the next step."""
         if self.unasked:
             self.decided = False
             return ASK_ANOTHER
@@ -122,7 +124,7 @@ class GetTally:
         return member
 
     def unexplained(self) -> list[int]:
-        """One member for each digest whose record is still missing."""
+        """The members to fetch records from: one for each digest whose record has not arrived."""
         first: dict[int, int] = {}
         for member, digest in self.answers.items():
             if digest not in self.bodies:

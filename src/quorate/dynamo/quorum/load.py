@@ -25,7 +25,7 @@ ROUNDS: Final = 2
 """The most consecutive round trips that an ordinary request needs."""
 OBSERVED_UNDER_LOAD: Final = 8
 REQUESTS_PER_TICK: Final = 100
-"""With more requests than this between two calls of `Load.tick`, only one in `OBSERVED_UNDER_LOAD` is timed."""
+"""Above this many requests per `Load.tick`, the node measures the latency of only one in `OBSERVED_UNDER_LOAD`."""
 
 
 class Load:
@@ -57,7 +57,7 @@ class Load:
         self.in_flight_bytes = 0
         self.requests_made = self._made_before = 0
         self.observed_every = 1
-        """One in this many requests is timed (`request_outcomes`)."""
+        """The node measures the latency of one in this many requests (`request_outcomes`)."""
         self.measures = Measures(now_ms)
         self.traffic = Traffic(now_ms)
         self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
@@ -69,7 +69,7 @@ class Load:
         self.read_latency = LatencyQuantile(10.0)
 
     def observation_weight(self, read: bool) -> int:
-        """Count a request. Returns how many requests it represents if it is to be timed, and otherwise 0."""
+        """Count a request, and decide whether to measure its latency. Returns its weight in the sample, or 0 for no."""
         self.requests_made += 1
         every = self.observed_every
         if every > 1 and self.requests_made % every:
@@ -82,7 +82,7 @@ class Load:
     def on_answered(self, latency_ms: float, now_ms: float, awaited: Sequence[int]) -> None:
         """Adjust the concurrency limit and the rate of background work to the latency of an answered request.
 
-        Distance and a few suspected peers also cause latency, but do not mean that this node is overloaded.
+        Delays caused by a distant replica, or by a few failing peers, are discounted: they do not show overload here.
         """
         distant = self._peers.detector.distant
         if distant and latency_ms > TARGET_MS:

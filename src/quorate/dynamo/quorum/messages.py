@@ -25,11 +25,12 @@ from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerRepl
 FLAG_FSYNC: Final = 1
 FLAG_LAST_WRITE_WINS: Final = 2
 FLAG_REPLACES_ALL: Final = 8
-"""The write should replace all other versions. A replica that holds one which it missed replies with a `Conflict`."""
+"""The write should replace all other versions. A replica that holds a version unknown to the write sends `Conflict`."""
 FLAG_CHANGES_ELEMENTS: Final = 16
-"""The write changes a counter or collection. A replica that holds changes which the write lacks returns its record."""
+"""The write changes a counter or collection. If the replica has changes that the write lacks, it returns its record."""
 FLAG_KEEPS_ELEMENTS: Final = 32
-"""Exempts unread elements from `FLAG_REPLACES_ALL`. Set for a put with a context in a last-write-wins bucket."""
+"""Limits `FLAG_REPLACES_ALL`: the write keeps the elements that its client has not read. It is set for a put with a
+context in a last-write-wins bucket."""
 FLAG_REGISTER: Final = 64
 """The bucket has `conflicts=none`, so the record with the greater Paxos ballot wins (`node.consensus`)."""
 FLAG_MAJORITY: Final = 128
@@ -46,18 +47,18 @@ class Conflict(PeerReply, frozen=True, tag=56):
     """The write is stored, but the replica also holds versions that the coordinator missed. Not in the paper."""
 
     others: Context
-    """The replica's version vector, the latest time of the missed versions, and the ids of the writes that they
-    replaced. The coordinator uses it to replace those versions too (`node.plain.second_round`)."""
+    """Describes the missed versions: the replica's version vector, their latest timestamp, and the ids of the writes
+    that they replaced. The coordinator then sends a second write that replaces them (`node.plain.second_round`)."""
     held: Body = b""
-    """For a write of elements, the record that the replica held before. For a put, the roots of a large collection with
-    counters, if `others` cannot describe them (`node.pages.conflicts`)."""
+    """If the write changed elements: the record that the replica held before. If a put overwrote a large collection
+    with too many counters to list in `others`: a reference to that collection's pages (`node.pages.conflicts`)."""
 
 
 class Write(PeerRequest, frozen=True, tag=1):
     """Asks a replica to merge the whole record `body` into its own. It is idempotent, and also serves read repair.
 
-    `previous_digest` is the digest of the record to which the coordinator has added exactly one version, or
-    `NO_PREVIOUS`. A replica that holds that record can store `body` without a merge.
+    `previous_digest` is the digest of the coordinator's record just before this put, or `NO_PREVIOUS`. A replica whose
+    record has that digest lacks only this put, so it stores `body` without a merge.
     """
 
     key: StorageKey

@@ -35,7 +35,7 @@ class NewRecord:
     __slots__ = ("body", "bucket", "flags", "key", "placement", "previous_digest")
 
     def __init__(self, bucket: BucketView, placement: Placement, key: bytes, body: bytes, previous_digest: int) -> None:
-        """`messages.Write` explains `previous_digest`."""
+        """`previous_digest` is the digest of the record before this put. Replicas that match it skip the merge."""
         self.bucket = bucket
         self.placement = placement
         self.key = key
@@ -79,7 +79,8 @@ class PutOperation(PutTally):
         self.waits = False
         """True while a subclass delays the reply, although W nodes have acknowledged."""
         self.successor: PutOperation | None = None
-        """The operation that resends this put under a newer ring. It needs the outcome of the local write."""
+        """The operation that resends this put after a ring change. `on_committed` passes it the local write's
+        outcome."""
         self.outcomes = RequestOutcomes(parts, read=False) if outcomes is None else outcomes
         parts.load.in_flight += 1
         parts.load.in_flight_bytes += len(record.body)
@@ -97,9 +98,13 @@ class PutOperation(PutTally):
     # --- The local write ---
 
     def start(self, marker: int, replaced: int) -> None:
-        """Store the record here, as a hint if this node is a fallback. `RecordStore.write` explains the arguments."""
+        """Store the record locally, as a hint if this node is a fallback. The other nodes get it after that.
+
+        `marker` is stored with the record (`dynamo.versions.actor`). `replaced` is the digest of the old record.
+        """
         storage, synced = self.parts.storage, self.bucket.synced
-        # Sending need not await the fsync: after a power cut this node writes as a new actor, so no dot is reused.
+        # Send the record before the slow fsync. That is safe: after a power cut this node uses a new id in version
+        # vectors (`dynamo.versions.epochs`), so it cannot give another write the same version.
         done = _written if synced else _written_and_committed
         if self.placement.coordinates:
             storage.records.write(self.key, self.body, marker, False, done, self, replaced)
@@ -124,16 +129,19 @@ class PutOperation(PutTally):
         return True
 
     def on_written(self, written: bool) -> None:
-        """Send the record only now that the OS has it, so that a crash cannot make this node reuse its version."""
+        """Send the record to the other nodes, now that the local write has reached the operating system.
+
+        If it were sent earlier, this node could crash, forget the version, and give it to another write.
+        """
         if not written:
             for member in self.awaited.copy():
                 self._act_on(self.on_failed(member))
-        elif self.body:  # Otherwise the deadline has passed, and every replica has a hint.
+        elif self.body:  # An empty body means that the put has timed out, and has left hints for the replicas.
             self.sent = True
             self._send()
 
     def on_committed(self, durable: bool) -> None:
-        """Count the local write, now that it is as durable as the bucket requires or has failed."""
+        """Count this node's own write: as an acknowledgement if it is `durable`, and otherwise as a failure."""
         self.committed = durable
         if self.successor is not None:
             self.successor.on_earlier_commit(durable)
@@ -180,7 +188,7 @@ class PutOperation(PutTally):
         if status == _OK:
             self._act_on(self._count_copy(member, self._replica_of(member)))
         elif status == _OVERLOADED:
-            # Without the retry budget, the load that one node sheds would overload the next.
+            # Ask a fallback only within the retry budget, or the load that one node sheds would overload the next.
             self._on_lost(member, self.parts.load.retries.take())
         elif status == _STALE_RING and not self.decided:
             self.parts.rings.when_newer(self.version, self._restart)
@@ -192,9 +200,9 @@ class PutOperation(PutTally):
         return self.hinted.get(member, member) if self.hinted else member
 
     def _count_copy(self, member: int, replica: int) -> int:
-        """Count the copy that `member` holds for `replica`.
+        """Count the acknowledgement of `member`, which is `replica` itself or its fallback.
 
-        A slow replica and its fallback count once. If the hint has been delivered, their two copies are the same one.
+        A slow replica and its fallback count only once, because delivering the hint leaves only one copy.
         """
         if self.hinted or self.plan.own_replica != self.parts.ports.number:
             if replica in self.covered:
@@ -213,7 +221,7 @@ class PutOperation(PutTally):
         """Keep waiting for a replica that stops responding: it may return soon, and the others can still reach W."""
 
     def on_time(self) -> None:
-        """The first call replaces slow replicas by fallbacks, and the second one is the deadline."""
+        """Handle this put's timer. It fires once to ask fallbacks for the slow replicas, and again at the deadline."""
         ports = self.parts.ports
         now_ms = ports.clock.monotonic_ms()
         waited_ms = now_ms - self.outcomes.started_ms
@@ -238,7 +246,7 @@ class PutOperation(PutTally):
     # --- Fallbacks and hints ---
 
     def _on_lost(self, member: int, may_replace: bool = True) -> None:
-        """`member` has refused or disconnected. Ask a fallback before giving up the quorum."""
+        """Handle a `member` that has refused the write or disconnected. A fallback takes its place if possible."""
         if member not in self.awaited:
             return
         replica = self.hinted.pop(member, member)
@@ -287,7 +295,7 @@ class PutOperation(PutTally):
     def _act_on(self, verdict: int, timed_out: list[int] | None = None) -> None:
         """Reply if the tally has decided, and close the operation when no node is awaited any more."""
         if verdict == WAIT and not self.awaited and not self.decided:
-            verdict = self.on_deadline()  # After a ring change, fewer than w nodes may have been reachable.
+            verdict = self.on_deadline()  # Fail now: all nodes have answered, but a ring change left fewer than w.
         if verdict == SUCCEED or self.waits:
             self._on_quorum(timed_out is not None)
         elif verdict == FAIL:
@@ -331,7 +339,7 @@ class PutOperation(PutTally):
         parts, left_ms = self.parts, self._left_ms()
         if self.decided or not self.sent or not self.body or left_ms <= 0:
             return
-        self.on_deadline()  # Late replies must not decide this operation.
+        self.on_deadline()  # Mark this attempt as decided, so that late replies cannot answer the client.
         self.awaited.clear()
         self.unhinted.clear()
         bucket = parts.view.bucket_of(self.key)

@@ -37,10 +37,12 @@ class PutPlan:
         self.strict = strict
         covered = [*([own_replica] if own_replica else []), *direct, *hinted.values()]
         self.copies = _copies(placement, covered, () if strict else replicas_without_fallback)
-        """How many nodes would hold the put. While the partition moves: one count for old replicas, one for new."""
+        """How many nodes would hold the put. During a ring change there are two counts: for old and for new
+        replicas."""
 
     def lacks(self, needed: Sequence[int]) -> int:
-        """How many copies are missing: while the partition moves, among its old or new replicas, whichever is more."""
+        """How many copies this plan is short of `needed`. During a ring change: the worse of the old and new
+        replicas."""
         return max([wanted - held for wanted, held in zip(needed, self.copies, strict=True)])
 
 
@@ -66,7 +68,7 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
     others = placement.other_write_replicas
     direct = [member for member in others if peers.usable(member)]
     unusable = [member for member in others if member not in direct]
-    if strict:  # Ask suspected replicas too: they may still answer, and no fallback may replace them.
+    if strict:  # A strict put has no fallbacks, so send it even to replicas that are suspected to have failed.
         connected = tuple([member for member in others if peers.connected(member)])
         unreachable = [member for member in others if member not in connected]
         return PutPlan(placement, own_replica, connected, {}, unreachable, unusable, True)
@@ -87,7 +89,10 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
 
 
 def _copies(placement: Placement, covered: list[int], gone: Sequence[int]) -> tuple[int, ...]:
-    """Count the copies for `covered` among the old and the new replicas. `put_tally` explains borrowing for `gone`."""
+    """Count the replicas in `covered`, which get a copy. During a ring change, count old and new replicas separately.
+
+    For each unreachable replica in `gone`, its set may count one copy of the other set instead (see `put_tally`).
+    """
     if not placement.sides:
         return (len(covered),)
     counts = []

@@ -6,9 +6,9 @@ counted by member, so a duplicated message does not count twice.
 While a partition moves, it has two *sides*: its old and its new replicas. The put then needs W on each. A fallback
 counts for the sides of the replica that it stands in for.
 
-In a small cluster, every possible fallback of an unreachable replica may be a replica of the other side. The first side
-then *borrows* that copy, one for each unreachable replica. The put is still on W distinct nodes, and hints exist for
-the rest. A strict put borrows nothing.
+In a small cluster, an unreachable replica may have no fallback, because all other nodes are replicas of one side or the
+other. Its side then *borrows*: it counts one copy on the other side in place of that replica. The put is still on W
+distinct nodes, and the unreachable replicas get hints. A strict put, which allows no fallbacks, borrows nothing.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class PutTally:
         self.failed: list[int] = []
         self.decided = False
         self.joint: JointPutTally | None = None
-        """Set while the partition has two sides. It then decides in place of this tally."""
+        """While the partition moves, this tally of both sides decides the put. Otherwise it is None."""
 
     def on_acknowledged(self, member: int) -> int:
         """Count a durable copy at `member`. Returns SUCCEED if that makes W."""
@@ -70,7 +70,7 @@ class PutTally:
             self.joint.await_also(member, replica)
 
     def lend(self, replica: int) -> int:
-        """Let the sides of `replica` borrow a copy, because it is unreachable and has no fallback."""
+        """Let each side that includes `replica` borrow a copy, because `replica` is unreachable and has no fallback."""
         if self.joint is None or replica in self.joint.gone:
             return WAIT
         return self._by_sides(self.joint.lend(replica))
@@ -94,7 +94,8 @@ class PutTally:
 
 
 class JointPutTally:
-    """Counts copies for each of two sides. `awaited` maps each unanswered node to the replica that it counts for."""
+    """Counts copies on both sides. `awaited` maps each node that has yet to answer to the replica that it counts
+    for."""
 
     __slots__ = ("acknowledged", "awaited", "borrowed", "decided", "elsewhere", "gone", "needed", "sides")
 
@@ -130,7 +131,7 @@ class JointPutTally:
         return self._judged()
 
     def lend(self, replica: int) -> int:
-        """Let the sides of `replica` borrow a copy. Returns SUCCEED if every side now has W."""
+        """Let each side that includes `replica` borrow a copy. Returns SUCCEED if every side now has W."""
         self.gone.append(replica)
         for index, side in enumerate(self.sides):
             self.borrowed[index] += replica in side
@@ -143,7 +144,7 @@ class JointPutTally:
         return SUCCEED
 
     def _makes(self, index: int, write_replicas: Iterable[int]) -> bool:
-        """True if side `index` would have W with further copies for `write_replicas`."""
+        """True if side `index` would reach W once the copies for `write_replicas` were acknowledged too."""
         side = self.sides[index]
         counting, other = self.acknowledged[index], self.elsewhere[index]
         for replica in write_replicas:

@@ -35,7 +35,8 @@ _ABSENT: Final = int(Status.ABSENT)
 _NOT_READY: Final = int(Status.NOT_READY)
 _READ_ONLY: Final = int(Status.FENCED)
 fields_of: Final[Callable[[Write | Read], Any]] = msgspec.structs.astuple
-"""Returns a message's fields as a tuple, which is faster than reading each. Callers slice it: newer peers send more."""
+"""Returns a message's fields as a tuple, which is faster than reading them one by one. Callers slice the tuple, so that
+new fields can be added to the message."""
 
 
 def is_current(parts: Parts, member: int, message: PeerRequest, age_ms: float, reply: Callable[..., Any]) -> bool:
@@ -75,7 +76,8 @@ class Replica:
         }
 
     def on_write(self, member: int, message: Write, age_ms: float, is_checked: bool = False) -> None:
-        """With `is_checked`, this node has built the record itself, and need not validate it."""
+        """Merge and acknowledge a write. `is_checked` skips validation, for a record that this node has built
+        itself."""
         parts = self._parts
         fields: tuple[int, int, int, bytes, bytes, int, int] = fields_of(message)[:7]
         number, remaining_ms, ring_version, key, body, flags, previous_digest = fields
@@ -137,7 +139,8 @@ class Replica:
         return self._view.serves
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
-        if not self._send(member, reply) and reply.body:  # The buffer is full. Refuse, to avoid a timeout.
+        # The send buffer has no room for the record. Send a short refusal, so that the coordinator need not time out.
+        if not self._send(member, reply) and reply.body:
             self._send(member, ReadReply(reply.id, Status.OVERLOADED))
 
     def on_hinted_write(self, member: int, message: HintedWrite, age_ms: float) -> None:

@@ -42,7 +42,7 @@ class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     value: Body = b""
     content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
     context: Context | None = None
-    """The versions that the put replaces: those that the writer has read. None replaces all; an empty context, none."""
+    """The versions that the writer has read, which the put replaces. With None, the put replaces all versions."""
     w: Small = 0
     """The number of nodes that must acknowledge the put. 0 selects the bucket's `w`."""
     ttl_ms: Annotated[int, Meta(ge=-1, le=1000 * TTL_S_MAX)] = -1
@@ -65,15 +65,16 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     time: Count = 0
     """The hybrid logical time of the last change."""
     kind: Count = VALUE
-    """Says whether the TTL comes from a command or from the bucket, as `Sibling.kind` does."""
+    """Encodes whether a command or the bucket's default set the TTL, in the format of `Sibling.kind`."""
     hidden_before: Count = 0
     """For a large collection stored in pages: elements written before this hybrid logical time have expired."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
-    """For a large collection stored in pages: the amounts that resets removed from its counters (`node.crdt.sums`)."""
+    """For a large collection stored in pages: how much to subtract from counters that were reset (`node.crdt.sums`)."""
 
     @property
     def is_paged(self) -> bool:
-        """True if the members are stored in pages. `elements` then has only a reference to them."""
+        """True if the collection is large and stored outside its record, in pages. `elements` then only refers to
+        them."""
         return type(self.elements[0].value) is Paged
 
 
@@ -91,7 +92,8 @@ class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
 
     @property
     def own_expiry_ms(self) -> int:
-        """The expiry that a command has set on the key, 0 if a command has made it permanent, and otherwise -1."""
+        """The expiry time that a client has set, or 0 for never. -1 if the key is absent or follows its bucket's
+        TTL."""
         if not self.found:
             return -1
         value = self.collection or self.siblings[-1]
@@ -110,7 +112,7 @@ class PutResult(msgspec.Struct, array_like=True, frozen=True, tag=2, gc=False):
     siblings: Count
     """The number of siblings at the coordinator, including tombstones. More than 1 means a conflict."""
     outcomes: Outcomes = ()
-    """One result for each change of an element."""
+    """For a put that changes elements of a collection or counter: the result of each change."""
     done: bool = True
     """False if the request's condition was not met, so that nothing was changed."""
     before: GetResult | None = None

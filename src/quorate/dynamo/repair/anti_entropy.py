@@ -20,18 +20,19 @@ log = logging.getLogger(__name__)
 
 TICK_MS: Final = 100.0
 FIRST_DELAY_MS: Final = 1_000.0
-"""The wait after a peer connects, in which hints may bring it up to date and other peers may connect too."""
+"""The wait before comparing with a peer that has just connected. Hints may bring it up to date in that time."""
 UNREADY_DELAY_MS: Final = 2_000.0
 SOON_MS: Final = 100.0
 MUCH_MOVED: Final = 32
-"""If an exchange moves this many records, the next follows immediately. Under load a few always differ briefly."""
+"""If an exchange moves this many records, the next follows immediately. Fewer may just be writes still in flight."""
 
 
 class AntiEntropy:
     """Begins this node's exchanges, counts their results, and answers those of peers."""
 
     def __init__(self, parts: Parts, delivers_to: Callable[[int], bool]) -> None:
-        """`delivers_to(peer)` is true while hints are being sent to a peer. They are cheaper, so exchanges wait."""
+        """`delivers_to(peer)` is true while hints are being sent to `peer`. Exchanges with it wait: hints are
+        cheaper."""
         self._parts = parts
         self._ports = parts.ports
         self._view = parts.view
@@ -119,7 +120,7 @@ class AntiEntropy:
         self._damage.on_compared(peer, found.partition, found.n)
 
     def _on_caught_up(self, peer: int, found: PartitionFigures) -> None:
-        """Report to the bootstrap that this node now has all that `peer` held of a partition."""
+        """Report to the bootstrap that this node now has all of `peer`'s records in the partition `found`."""
         self._bootstrap.on_compared(peer, found.partition, found.n, found.whole)
 
     def _needs_transfer(self, n: int, partition: int) -> bool:
@@ -127,7 +128,8 @@ class AntiEntropy:
         return partition in self._bootstrap.partitions
 
     def _is_incomplete(self, n: int, partition: int) -> bool:
-        """True if peers must not count this node's copy of the partition as a complete source."""
+        """True if this node is still bootstrapping the partition, so that peers cannot rely on its copy being
+        complete."""
         return self._bootstrap.holds_back(partition, n)
 
     def _urgent(self) -> bool:
@@ -155,7 +157,8 @@ class AntiEntropy:
         is_needed = interval_ms > 0 or bool(self._bootstrap.partitions) or self._urgent()
         is_idle = self._exchange is None and not self._held and not self._parts.read_only_mode.reason
         if is_needed and is_idle and now_ms >= self._due_ms and (peers := self._partners()):
-            self._due_ms = now_ms + (interval_ms or UNREADY_DELAY_MS)  # In case the exchange raises.
+            # Set the next time now, because `_ended` does not run if the exchange raises.
+            self._due_ms = now_ms + (interval_ms or UNREADY_DELAY_MS)
             exchange = self._next_exchange(peers)
             run(self.exchange_with(exchange.peer, exchange), self._ended)
 
@@ -183,12 +186,13 @@ class AntiEntropy:
 class Damage:
     """Removes a damaged record that no replica can restore.
 
-    An exchange normally replaces a damaged record. If the other replicas have since removed the key, its bytes would
-    stay and make this replica refuse reads of it for ever. They cannot be removed at once: this replica would answer
-    "not found" while the only good copy may be unreachable. So they are removed after a comparison with *every* other
-    replica.
+    An exchange normally replaces a damaged record with a peer's copy. If the other replicas have since removed the key,
+    the damaged bytes would stay, and this replica would refuse reads of the key for ever. Removing them immediately is
+    unsafe: this replica would answer "not found" while the only good copy may be unreachable. So they are removed after
+    a comparison with *every* other replica.
 
-    Only exchanges that began after the damage was found count, because earlier trees still included the record.
+    Only exchanges that began after the damage was found count. Before that, this node's Merkle tree still included the
+    record, so no peer would have sent it.
     """
 
     def __init__(self, parts: Parts) -> None:
@@ -198,10 +202,10 @@ class Damage:
         self._at_begin: dict[int, list[bytes]] = {}
         """Partition → the damaged keys that were known when the running exchange began."""
         self._compared: dict[bytes, set[int]] = {}
-        """Damaged key → the peers that have been compared since, without restoring it."""
+        """Maps each damaged key to the peers that were compared after the damage was found, and had no copy to send."""
 
     def on_exchange(self) -> None:
-        """Call this before each exchange."""
+        """Note which records are damaged as an exchange begins. Call this before each exchange."""
         damaged = self._storage.trees.damaged_keys()
         self._compared = {key: peers for key, peers in self._compared.items() if key in damaged}
         self._at_begin = {}
@@ -209,8 +213,10 @@ class Damage:
             self._at_begin.setdefault(key[0] << 8 | key[1], []).append(key)
 
     def on_compared(self, peer: int, partition: int, n: int) -> None:
-        """Record that a partition of scheme `n` is equal here and at `peer`. Removes the records that no replica
-        has."""
+        """Record that `peer` agrees on a partition, for the buckets with placement `n` (`dynamo.ring.schemes`).
+
+        A damaged record is removed once all other replicas have been compared and none had a copy.
+        """
         for key in self._at_begin.get(partition, ()):
             if self._storage.trees.scheme_of(key) == n and self._storage.trees.counts_as_absent(key):
                 peers = self._compared.setdefault(key, set())

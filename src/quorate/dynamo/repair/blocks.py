@@ -1,7 +1,8 @@
 """Stores a block of records from another node, with one look-up, one batch and one fsync.
 
-A plain record whose key is absent here is stored as it came. It bypasses the cache, which holds no absent keys. All
-other records go through `Storage.merge`, a few in each step, as does every record while a bucket has an index.
+If a key is absent here and holds no collection or counter, its record is stored as it came. The cache needs no update,
+because it holds no absent keys. All other records go through `Storage.merge`, a few in each step. If any bucket has a
+secondary index, every record takes that slower path.
 
 Invariant: nothing else runs between the look-up and the writes that rely on it, so no client's write is overwritten.
 """
@@ -60,7 +61,7 @@ class BlockMerge:
         keys = [key for key, _ in self._block]
         try:
             held = self._held(keys)
-        except StorageError:  # One key that cannot be read must not hold up the others.
+        except StorageError:  # Merge the records one by one, so that an unreadable key does not block the others.
             self.not_new = list(range(len(keys)))
             return self.not_new
         may_skip_merge = commits.derive is None and len(set(keys)) == len(keys)
@@ -78,7 +79,7 @@ class BlockMerge:
             try:
                 record = record_of_peer(body) if is_plain else None
             except PeerError:
-                record = None  # The merge reports it.
+                record = None  # Leave the invalid record to `_merge`, which logs and counts it.
             if record is None or record.elements:
                 others.append(place)
                 continue
@@ -103,6 +104,6 @@ class BlockMerge:
         return True
 
     def _commit(self, resume: Callable[[bool], None]) -> None:
-        """Wait until the block is durable. This covers earlier batches too: after a failed one, none succeeds."""
+        """Call `resume(durable)` once the block is committed. If an earlier batch has failed, this commit fails too."""
         self._storage.commits.wait(self._synced, lambda argument, durable: resume(durable), None)
-        self._storage.commits.flush()  # Write now, so that the time is charged to this transfer.
+        self._storage.commits.flush()  # Flush now, so that the time counts against this transfer's budget.

@@ -56,11 +56,12 @@ class Bootstrap:
         self._peers = peers
         self._storage = storage
         self.partitions: dict[int, dict[tuple[int, int], bool]] = {}
-        """For each bootstrapping partition, the (peer, scheme) pairs compared so far, and if that copy was complete."""
+        """Maps each bootstrapping partition to its comparisons so far: (peer, scheme) → whether the peer's copy was
+        complete."""
         self._suspect: dict[int, bool] = {}
         """The bootstrapping partitions that lack at most the last writes before a power failure."""
         self.without_source = False
-        """True if some partition has finished although no other replica had a complete copy."""
+        """True if some partition's bootstrap has ended without finding a replica that had a complete copy."""
         self.bootstrapped_ms = float("-inf")
         """When a partition last finished its bootstrap from a complete copy, on the monotonic clock."""
         self.urgent = False
@@ -75,9 +76,10 @@ class Bootstrap:
         self.owing: dict[int, bool] = {}
         """The peers that have hints to deliver to this node."""
         self.held_back: dict[int, bool] = {}
-        """Restored partitions that may hold deleted values, and exchange no records (`node.tombstones`)."""
+        """The partitions restored from an old copy that may contain deleted values. Anti-entropy skips them, so that
+        those values do not spread (`node.tombstones`)."""
         self.introduce: Callable[[int], None] = lambda peer: None
-        """Asks a peer for the state of its store again. The answer goes to `on_state`."""
+        """Asks a peer whether its store is empty, and for whom it holds hints. The answer goes to `on_state`."""
         self.wake: Callable[[], None] = lambda: None
         """Makes anti-entropy begin its next exchange without waiting for its interval."""
 
@@ -109,15 +111,15 @@ class Bootstrap:
         self._ports.scheduler.call_later(PATIENCE_MS, self._lose_patience)
 
     def _lose_patience(self) -> None:
-        """Stop waiting for peers that have not connected. If none has, no exchange would trigger this check."""
+        """After `PATIENCE_MS`, finish the suspect partitions that wait only for unreachable replicas."""
         if self._view.serves:
             self._look_at(list(self.partitions))
         else:
             self._ports.scheduler.call_later(SERVING_INTERVAL_MS, self._lose_patience)
 
     def begin(self, partitions: Iterable[int] | None = None) -> None:
-        """Bootstrap `partitions`, or all if None. Their earlier comparisons no longer count. Raises `StorageError`."""
-        # Include partitions without other replicas: a new disk does not know the buckets' n yet.
+        """Start the bootstrap of `partitions` (None: all) from the beginning. Raises `StorageError`."""
+        # Include even partitions that seem to have no other replica: on a new disk, the buckets' N is still unknown.
         listed = range(self._view.ring.partitions) if partitions is None else partitions
         self.partitions = {**self.partitions, **{partition: {} for partition in listed}}
         for partition in listed:
@@ -135,7 +137,7 @@ class Bootstrap:
             self.wake()
 
     def release(self, partition: int) -> None:
-        """Remove a partition from `held_back`, so that it takes part in anti-entropy again."""
+        """Let anti-entropy repair a partition again, after it was excluded for holding possibly deleted values."""
         self.held_back.pop(partition, None)
         if partition in self.partitions:
             self.urgent = True
@@ -156,12 +158,13 @@ class Bootstrap:
         return bool(self.partitions) or any(map(self._peers.connected, self.owing))
 
     def holds_back(self, partition: int, n: int) -> bool:
-        """True if a partition is bootstrapping, and buckets of scheme `n` have another replica to read from."""
+        """True if reads must avoid this partition: it is bootstrapping, and buckets of scheme `n` have other
+        replicas."""
         return partition in self.partitions and (n > 1 or self._view.has_regions)
 
     def on_state(self, peer: int, is_empty: bool, keeps_hints_for: list[int]) -> None:
         """Handle a peer's report on its store, which comes when it connects and when `introduce` asks for it."""
-        # Hints in other regions do not delay reads, which never promise those regions' latest writes.
+        # Wait only for hints held in this region. A read never promises to see other regions' latest writes.
         if self._ports.number in keeps_hints_for and self._view.is_near(peer):
             if not self.owing:
                 self._ports.scheduler.call_later(OWING_INTERVAL_MS, self._ask_again)
@@ -177,7 +180,8 @@ class Bootstrap:
             self.give_up()
 
     def _ask_again(self) -> None:
-        """Ask the peers in `owing` whether they still have hints. A disconnected peer reports that on its return."""
+        """Ask the peers in `owing` whether they still have hints. Disconnected ones are dropped until they
+        reconnect."""
         self.owing = {
             peer: True for peer in self.owing if peer in self._view.names and peer not in self._peers.disconnected
         }
@@ -194,7 +198,7 @@ class Bootstrap:
         compared = self.partitions.get(partition)
         if compared is None:
             return
-        # A replica that a ring change is still adding may lack data, so it does not count as a source.
+        # Ignore a peer that is only now becoming a replica through a ring change, because it may lack data too.
         placement = self._view.placements_of(n)[partition]
         if peer in placement.other_read_replicas or peer in placement.copies or not self._view.is_near(peer):
             compared[(peer, n)] = whole
@@ -203,7 +207,7 @@ class Bootstrap:
             self._compared[partition] = True
 
     def _look_at_compared(self) -> None:
-        """Check the partitions compared in this iteration of the event loop together: they may be the whole ring."""
+        """Check whether the partitions just compared are finished. Batching is cheaper: thousands may come together."""
         compared, self._compared = self._compared, {}
         self._look_at([partition for partition in compared if partition in self.partitions])
 
@@ -219,7 +223,10 @@ class Bootstrap:
         self.urgent = self._look_at([partition for partition in self.partitions if partition not in self.held_back])
 
     def _look_at(self, partitions: list[int]) -> bool:
-        """Finish those of `partitions` that await no replica. True if any of the others awaits a reachable one."""
+        """End the bootstrap of each of `partitions` that has been compared with enough replicas.
+
+        Returns True if a remaining one is waiting for a reachable replica, so that another exchange would help.
+        """
         if not self._view.serves:
             return True
         out_of_reach = self._out_of_reach()
@@ -251,10 +258,12 @@ class Bootstrap:
                 if placement.stores and placement.partners and not (awaited and awaited[0] not in out_of_reach):
                     sources = [peer for (peer, of), whole in compared.items() if of == n and whole]
                     lost = [*gone, *(peer for (peer, of), whole in compared.items() if of == n and not whole)]
-                    # A copy that takes no part in consensus bootstraps in its own region: others may be cut off.
+                    # A non-voting copy of a `conflicts=none` bucket bootstraps from the other copies in its region,
+                    # because the voting replicas are elsewhere and may be unreachable.
                     replicas = placement.copies if self._ports.number in placement.copies else placement.read_replicas
                     missing = sources_awaited(replicas, sources, lost, out_of_reach, quorums)
-                    if placement.far and not missing and not sources:  # Only other regions can still have the data.
+                    # No replica here had the data, so wait for other regions.
+                    if placement.far and not missing and not sources:
                         far = [peer for peer in placement.partners if peer not in replicas]
                         missing = [peer for peer in far if (peer, n) not in compared]
                     awaited = missing + awaited
@@ -267,7 +276,7 @@ class Bootstrap:
         return [peer for peer in self._view.other_numbers if not self._peers.usable(peer) or peer in self._refusing]
 
     def waits_for(self) -> list[int]:
-        """The unreachable members that block the bootstrap of a partition for which nothing else is left to do."""
+        """The unreachable members that alone keep some partition from finishing its bootstrap."""
         if not self.partitions or not self._view.serves:
             return []
         out_of_reach = self._out_of_reach()
@@ -299,4 +308,5 @@ class Bootstrap:
         try:
             self._ports.engine.write([(Space.META, BOOTSTRAP_KEY, None), (Space.META, SUSPECT_KEY, None)])
         except StorageError as error:
-            log.error("cannot record that the bootstrap has finished: %s", error)  # The next start repeats it.
+            # Harmless: the next start bootstraps again.
+            log.error("cannot record that the bootstrap has finished: %s", error)

@@ -57,16 +57,17 @@ log = logging.getLogger(__name__)
 SETTLE_MS: Final = 1_000.0
 """The wait before differing roots are compared again. Most writes reach all replicas in this time."""
 FILL_SETTLE_MS: Final = 20.0
-"""Replaces `SETTLE_MS` for a transfer within a region, which would otherwise lose a second for each peer."""
+"""The shorter `SETTLE_MS` for a transfer within a region. The full wait would delay it by a second for each peer."""
 FILL_SETTLE_PARTITIONS_MIN: Final = 256
-"""With fewer partitions, each is so large that a needless scan costs more than waiting `SETTLE_MS`."""
+"""`FILL_SETTLE_MS` applies only to rings with at least this many partitions. In a smaller ring each partition is so
+large that scanning one needlessly costs more than the full wait."""
 FAR_LANES: Final = 32
 """The number of partitions compared concurrently with a peer in another region, where round trips are long."""
 FILL_LANES: Final = 4
 """The number of partitions transferred concurrently, so that one node reads while the other writes."""
 LISTED_KEYS_MIN: Final = 16
 FAR_LOOKS: Final = 4
-"""How often differing roots are compared again with a peer in another region, which writes take longer to reach."""
+"""How many times differing roots are rechecked with a peer in another region, because writes arrive there later."""
 EXCHANGE_TIMEOUT_MS: Final = 10_000
 """The timeout of one request. It is long because the peer may be throttling its background work."""
 
@@ -102,7 +103,7 @@ class ExchangeFigures:
     compared: int = 0
     """The number of partitions that were found or made equal."""
     differed: int = 0
-    """The number of partitions whose roots still differed after the wait."""
+    """The number of partitions whose roots still differed when they were compared again after `SETTLE_MS`."""
     unhashed: int = 0
     """The number of partitions that were skipped because a tree is being rebuilt on either node."""
     failed: int = 0
@@ -110,7 +111,7 @@ class ExchangeFigures:
     received: int = 0
     sent: int = 0
     payload_bytes: int = 0
-    """The size of the sums, keys, digests and records in both directions."""
+    """The bytes of tree hashes, keys, digests and records that were sent and received."""
     ended_because: str = ""
     """Why the whole exchange was abandoned; empty if it was not."""
 
@@ -180,7 +181,7 @@ class Exchange:
     def _shared(self, n: int) -> list[int]:
         """The partitions of scheme `n` that both nodes replicate, and that this exchange covers."""
         if self._storage.withholds_records():
-            return []  # The records that must not spread share their trees with all others.
+            return []  # Compare nothing while some records must not spread: the trees cannot exclude them.
         return [
             partition
             for partition, placement in enumerate(self._view.placements_of(n))
@@ -210,14 +211,14 @@ class Exchange:
             raise next((error for error in errors if isinstance(error, _ExchangeGivenUp)), errors[0])
 
     def _is_nearly_empty(self, n: int, partition: int) -> bool:
-        """True if a partition to transfer has so few records here that listing them is the cheapest comparison."""
+        """True if a bootstrapping partition has so few records here that listing them beats descending its tree."""
         trees = self._storage.trees
         if not (self._needs_transfer(n, partition) and trees.ready(partition, n)):
             return False
         return 2 * trees.tree(partition, n).leaves.count(0) > self._leaf_count
 
     async def _lane(self, n: int, suspects: list[int], errors: list[Exception]) -> None:
-        """Repair partitions from `suspects`, whose roots differ, one at a time. Concurrent calls share both lists."""
+        """One worker: it repairs partitions from the shared queue `suspects`, and adds its exceptions to `errors`."""
         while suspects and not any(isinstance(error, _ExchangeGivenUp) for error in errors):
             partition = suspects.pop(0)
             self.figures.differed += 1
@@ -274,7 +275,9 @@ class Exchange:
         keys_max = EXCHANGE_KEYS_MAX
         while leaves or every_leaf:
             after, used = await self._reconcile(found, leaves, after, limit, keys_max)
-            if found.is_transfer:  # List fewer keys next time if the reply covered only a few.
+            # The reply covered `used` of the listed keys. List at most twice as many next time, to avoid scanning keys
+            # that a full reply cannot reach.
+            if found.is_transfer:
                 keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))
             if after == limit:
                 break
@@ -303,7 +306,7 @@ class Exchange:
     async def _reconcile(
         self, found: PartitionFigures, leaves: list[int], after: bytes, limit: bytes, keys_max: int
     ) -> tuple[bytes, int]:
-        """Repair the next range of keys. Returns where it ends, and how many of the listed keys were in it."""
+        """Repair the next range of keys after `after`. Returns the range's end, and how many local keys were in it."""
         entries: list[Entry] = []
 
         def see(key: bytes, digest: int, body: bytes) -> bool:
@@ -348,7 +351,9 @@ class Exchange:
         if len(block) < len(records):
             log.error("a peer sent records of another partition than %d, which was compared", found.partition)
         for key, body in block:
-            if self._storage.values.may_have_pages(body):  # If the fetch fails, so does the merge.
+            # A large value's pages are stored outside its record, so fetch them first. If that fails, the merge below
+            # fails too.
+            if self._storage.values.may_have_pages(body):
                 await self._storage.values.fetch_pages(self.peer, key, body)
         merge = BlockMerge(self._view, self._storage, block)
         if block:
@@ -363,7 +368,7 @@ class Exchange:
     async def _give(
         self, found: PartitionFigures, wanted: list[bytes], listed: dict[bytes, int], received: dict[bytes, bytes]
     ) -> None:
-        """Send the peer the `wanted` records as ordinary writes, but only those that this node has `listed`."""
+        """Send the `wanted` records to the peer as ordinary writes. Keys that this node never `listed` are ignored."""
         keys = [key for key in wanted if key in listed]
         while keys:
             count = min(len(keys), EXCHANGE_WRITES_IN_FLIGHT_MAX)
@@ -372,7 +377,7 @@ class Exchange:
             batch: list[Wait[Any]] = []
             size_bytes = 0
             try:
-                # A peer must not get a write that is still queued here, and that a crash could undo.
+                # Flush first, so that the peer never gets a write that a crash of this node could undo.
                 self._storage.commits.flush()
                 while keys and len(batch) < EXCHANGE_WRITES_IN_FLIGHT_MAX and size_bytes < EXCHANGE_BYTES_MAX:
                     key = keys.pop(0)
@@ -390,7 +395,7 @@ class Exchange:
                 raise _PartitionGivenUp("the peer did not take what it wanted")
 
     def _body_to_send(self, found: PartitionFigures, key: bytes, received: dict[bytes, bytes]) -> bytes:
-        """The encoded record of `key`; empty if it cannot be sent, or the peer has it. Raises `StorageError`."""
+        """The encoded record of `key`, or b"" if it is unsendable or equals the peer's. Raises `StorageError`."""
         try:
             stored = self._storage.records.read_written(key)
         except DamagedRecord:
@@ -407,7 +412,7 @@ class Exchange:
         try:
             decode_record(stored[2])
         except msgspec.DecodeError as error:
-            # The peer would close the connection on receiving it.
+            # Skip the undecodable record, because the peer would close the connection on receiving it.
             found.left_out += 1
             found.immovable += 1
             self._ports.count("records_not_repaired")
@@ -450,5 +455,5 @@ class Exchange:
 
 
 def _packed(sums: Sequence[int]) -> bytes:
-    """Encode sums as 8 bytes each, big-endian."""
+    """Encode tree hashes as 8 big-endian bytes each."""
     return b"".join(total.to_bytes(8, "big") for total in sums)

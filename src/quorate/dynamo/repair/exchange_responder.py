@@ -1,4 +1,4 @@
-"""Answers the requests of an exchange: compares a peer's sums and key lists with what this node holds.
+"""Answers the requests of an anti-entropy exchange: compares a peer's Merkle hashes and key lists with this node's.
 
 It keeps no state between messages, so a peer that dies or asks twice leaves nothing behind. No request can make it scan
 more than one partition, or reply with more than `EXCHANGE_BYTES_MAX` and one record.
@@ -47,9 +47,10 @@ class ExchangeResponder:
     def __init__(
         self, parts: Parts, delivers_to: Callable[[int], bool], is_incomplete: Callable[[int, int], bool]
     ) -> None:
-        """`delivers_to(peer)` is true while hints are being sent to a peer, whose comparison is then postponed.
+        """`delivers_to(peer)` is true while hints are being sent to `peer`. Comparisons with that peer are postponed.
 
-        `is_incomplete(n, partition)` is true while this node's copy is bootstrapping (`n`: see `dynamo.ring.schemes`).
+        `is_incomplete(n, partition)` is true while this node is bootstrapping the partition. `n` selects the buckets by
+        their replica placement (`dynamo.ring.schemes`).
         """
         self._parts = parts
         self._ports = parts.ports
@@ -71,7 +72,7 @@ class ExchangeResponder:
             raise PeerError("a peer compared partitions without one root for each")
         _check_numbers(partitions, self._view.ring.partitions)
         if message.ring_version != self._view.version and self._parts.rings.admits(member, message, age_ms) is None:
-            return  # The request is delivered again when this node has the newer ring.
+            return  # The peer's ring is newer. `admits` delivers the request again once this node has that ring.
         status = self._refusal(message)
         busy = self._delivers_to(member)
         differing: list[int] = []
@@ -146,7 +147,8 @@ class ExchangeResponder:
                 records.append((key, body))
                 size_bytes += len(key) + len(body)
                 if len(records) >= EXCHANGE_RECORDS_MAX and self._storage.values.may_have_pages(body):
-                    return False  # Keep it short: the peer must still fetch these large values' pages in time.
+                    # End the reply early: the peer must fetch each large value's pages before a time limit.
+                    return False
             return size_bytes < bytes_max and len(records) < count_max
 
         scan = LeafScan(self._parts, message.n, message.partition, message.leaves, is_transfer)

@@ -1,7 +1,7 @@
-"""Scans the records in some leaves of a hash tree, for both sides of an exchange.
+"""Scans the records in some leaves of a Merkle tree. Both nodes of an anti-entropy exchange use it.
 
 A leaf's keys are spread over its partition, so the whole partition is read, one chunk in each iteration of the event
-loop. A damaged record is reported and counts as absent, so that the peer sends it.
+loop. A damaged record is reported and counts as absent, so that the peer sends its copy.
 """
 
 from __future__ import annotations
@@ -29,10 +29,11 @@ See = Callable[[bytes, int, bytes], bool]
 
 
 class LeafScan:
-    """Scans some leaves of one Merkle tree: that of `partition`, for the buckets that `n` selects by their replicas."""
+    """Scans some leaves of a partition's tree. `n` selects the buckets by placement (`dynamo.ring.schemes`)."""
 
     def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int], is_transfer: bool) -> None:
-        """`is_transfer`: the scan serves a bootstrap. It is then paced separately, and empty `leaves` mean all."""
+        """With `is_transfer`, the scan serves a bootstrap: it has its own rate limit, and empty `leaves` selects
+        all."""
         self._ports = parts.ports
         self._load = parts.load
         self._storage = parts.storage
@@ -92,7 +93,8 @@ class LeafScan:
         return count, b"", True
 
     def _bucket_of(self, key: bytes) -> tuple[bytes, bool]:
-        """The bucket's prefix of `key` (empty if malformed), and whether that bucket belongs to this tree."""
+        """Return the key's prefix up to its bucket name (empty if malformed), and whether this tree covers that
+        bucket."""
         trees = self._storage.trees
         if not is_storage_key(key, trees.partitions):
             return b"", False

@@ -1,8 +1,9 @@
-"""Merkle trees: sums over a partition's records, with which two replicas find their differences (SOSP 2007, §4.7).
+"""Merkle trees, with which two replicas find their differences in a partition (SOSP 2007, §4.7).
 
 A leaf is the XOR of the 64-bit digests of the records whose keys hash to it, and each node above is the XOR of its
-children. So a write changes one leaf and the root by `old digest XOR new digest`, and reads nothing. With hashes of
-hashes, it would have to recompute its leaf from all the keys in it. The sums resist accidents, not attackers.
+children. A node's value is called its *sum*. A write changes one leaf and the root by `old digest XOR new digest`, and
+reads nothing. In a classic tree of hashes, each write would have to rehash all keys in its leaf. XOR detects accidental
+differences, but an attacker could forge a match.
 
 There is one tree for each partition and *scheme*: a group of buckets with the same replicas (`dynamo.ring.schemes`). A
 `Forest` keeps a scheme's trees in lists, which take ten megabytes more than arrays, but are faster to update.
@@ -32,7 +33,7 @@ Update = Callable[[bytes, int], None]
 
 
 def leaves_per_partition(partitions: int) -> int:
-    """How many leaves each tree has in a ring of so many partitions: a power of two, from 16 to 1,024."""
+    """The number of leaves in each tree, if the ring has `partitions`: a power of two from 16 to 1,024."""
     return min(LEAVES_MAX, max(LEAVES_MIN, LEAVES_TOTAL // partitions))
 
 
@@ -53,7 +54,7 @@ class HashTree:
         self.root ^= delta
 
     def sums(self, width: int, nodes: Sequence[int]) -> list[int]:
-        """The sums of some `nodes` of the level that has `width` nodes. `width` is a power of two."""
+        """Return the sums of `nodes`, which are indexes into the tree level that is `width` nodes wide."""
         leaves = self.leaves
         span = len(leaves) // width
         return [reduce(xor, leaves[node * span : (node + 1) * span]) for node in nodes]
@@ -97,7 +98,7 @@ class Forest:
         self.roots[partition] = reduce(xor, leaves)
 
     def clear(self, partition: int) -> None:
-        """Reset a partition's tree to that of no records."""
+        """Reset a partition's tree to the empty tree."""
         start = partition * self.leaf_count
         self._leaves[start : start + self.leaf_count] = self._nothing
         self.roots[partition] = 0
@@ -138,6 +139,6 @@ def widths(leaf_count: int) -> list[int]:
 
 
 def children(nodes: Sequence[int], width: int, width_below: int) -> list[int]:
-    """The children of `nodes`, which are in the level of `width` nodes, in the level of `width_below` nodes."""
+    """Return the indexes of the children of `nodes`. Their level is `width` nodes wide, and the next `width_below`."""
     span = width_below // width
     return [child for node in nodes for child in range(node * span, (node + 1) * span)]

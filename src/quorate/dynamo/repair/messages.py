@@ -43,13 +43,13 @@ class TreeRoots(PeerRequest, frozen=True, tag=18):
 
 
 class TreeSumsReply(PeerReply, frozen=True, tag=21):
-    """Lists the tree nodes whose sums differ."""
+    """Lists the tree nodes whose hashes differ."""
 
     differing: Partitions
 
 
 class TreeSums(PeerRequest, frozen=True, tag=20):
-    """Asks a peer to compare some `nodes` of the tree level that has `width` nodes. `sums` has 8 bytes for each."""
+    """Asks a peer to compare `nodes` in the tree level that is `width` nodes wide. `sums` has their 8-byte hashes."""
 
     n: Count
     partition: Partition
@@ -64,13 +64,13 @@ class TreeSums(PeerRequest, frozen=True, tag=20):
 
 
 class LeafKeysReply(PeerReply, frozen=True, tag=23):
-    """Has the `records` that the asker lacks or holds differently, and the keys of those `wanted` from the asker.
+    """Answers `LeafKeys` with the `records` that the asker lacks or holds differently, and the keys `wanted` from it.
 
-    The reply is complete up to the storage key `covered`, or for the whole range if that is empty.
+    A full reply stops early, at the storage key `covered`. If `covered` is empty, the reply covers the whole range.
     """
 
     records: Annotated[list[tuple[StorageKey, Body]], Meta(max_length=BLOCK_RECORDS_MAX)]
-    """At most `EXCHANGE_RECORDS_MAX`, unless the request was a `FillKeys`."""
+    """There are at most `EXCHANGE_RECORDS_MAX` records, unless the request was a `FillKeys`."""
     wanted: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
     covered: Bound
 

@@ -32,7 +32,10 @@ class Comparison:
         return True
 
     def wanted(self, covered: bytes) -> list[bytes]:
-        """The keys to request, after all local records up to `covered` (empty: all) were passed to `lacks`."""
+        """The asker's keys that are missing or different here, up to the key `covered` (empty: no limit).
+
+        Call this after passing every local record in that range to `lacks`.
+        """
         return [key for key in self._theirs if not covered or key <= covered]
 
 
@@ -55,7 +58,7 @@ def range_of_partition(partition: int) -> tuple[bytes, bytes]:
 def bounds_of_bucket(partition: int, bucket: bytes) -> tuple[bytes, bytes]:
     """The bounds (after, upto) such that after < key ≤ upto holds for exactly the keys of `bucket` in `partition`.
 
-    Neither bound is a storage key, because at least one byte follows the bucket's name in those.
+    Neither bound is itself a storage key, because a storage key has at least one byte after the bucket's name.
     """
     after = storage_key(partition, bucket, b"")
     return after, prefix_end(after)

@@ -40,7 +40,8 @@ STEP_BYTES_MAX: Final = 4 * MIB
 STEP_PARTITIONS_MAX: Final = 16
 MOVED_BUCKETS_MAX: Final = 64
 MOVED_RECORDS_MAX: Final = 1_000
-"""If a bucket has more records to move in one partition, the partition is rebuilt instead, in smaller steps."""
+"""The most records of one bucket and partition that are moved between trees in one step. If there are more, the
+partition is rebuilt instead, which can be spread over many steps."""
 DISK_RETRY_MS: Final = 1_000.0
 
 
@@ -67,19 +68,21 @@ class Trees:
         self._unhashed: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
         """The partitions to rebuild, in order, each with the last storage key that the walk has read."""
         self._damaged: dict[bytes, None] = {}
-        """The keys of damaged records, which are in no tree, oldest first. Forgetting one only costs a rebuild."""
+        """The keys of known damaged records, oldest first. The list is capped: rediscovering one only costs a
+        rebuild."""
         self._walking = False
         self._costly = True
-        """True if the last step found records. Only then is the next step charged to the background budget."""
+        """True if the walk's last step read any records. If not, its next step needs no budget for background work."""
         self._moving: dict[int, None] = {}
         """The partitions in which records have yet to be moved to the trees of another scheme."""
         self._moved: dict[bytes, Scheme] = {}
-        """Bucket whose records are being moved → the scheme whose trees still hold them."""
+        """Maps each bucket whose records are being moved to the scheme whose trees still hold them."""
         self.default_scheme, self.special = self._schemes()
-        """The scheme of the default bucket, and of each bucket that has another one."""
+        """`default_scheme` applies to most buckets. `special` maps each of the others to its own scheme."""
         self.forests: dict[Scheme, Forest] = {}
         self.update: Update
-        """Must be called for every change of a record. The digest of a damaged record counts as 0."""
+        """Call `update(key, old digest XOR new digest)` for every change of a record. An absent or damaged one has
+        0."""
         self._take_shape({})
 
     # --- queries ---
@@ -136,7 +139,8 @@ class Trees:
     # --- starting and rebuilding ---
 
     def start(self, unhashed: list[int] | None = None) -> None:
-        """Rebuild all trees in the background, or only those of `unhashed` if the caller has loaded the others."""
+        """Rebuild the trees in the background. A caller that has loaded saved trees lists the missing ones in
+        `unhashed`."""
         if unhashed is None and not self._ports.engine.report.fresh:
             self.rebuild_all()
             return
@@ -162,7 +166,7 @@ class Trees:
         self._walk_soon()
 
     def found_damaged(self, key: bytes) -> bool:
-        """Take a damaged record out of the trees. False if the damage was already known."""
+        """Take a damaged record out of the trees by rebuilding its partition. False if the damage was already known."""
         if key in self._damaged:
             return False
         self._remember_damaged(key)
@@ -170,7 +174,7 @@ class Trees:
         return True
 
     def found_whole(self, key: bytes) -> None:
-        """Put a record back into the trees that was reported as damaged, and has now been read intact."""
+        """Put the record of `key` back into the trees: it was reported as damaged, but has now been read intact."""
         del self._damaged[key]
         self._rebuild_around(key)
 
@@ -214,13 +218,14 @@ class Trees:
     # --- schemes and updates ---
 
     def _schemes(self) -> tuple[Scheme, dict[bytes, Scheme]]:
-        """The scheme of the default bucket, and of each bucket that has another one."""
+        """Return the default scheme, and a map from each bucket that has a different scheme to that scheme."""
         default = self._view.bucket(DEFAULTS).scheme
         named = self._view.named()
         return default, {bucket: named[bucket].scheme for bucket in sorted(named) if named[bucket].scheme != default}
 
     def _take_shape(self, heirs: dict[Scheme, Scheme]) -> None:
-        """Create one forest for each scheme. An existing forest becomes part of the one that `heirs` maps it to."""
+        """Create one forest for each current scheme. `heirs` maps each old scheme to the new one that gets its
+        trees."""
         before, self.forests = self.forests, {}
         for scheme in [self.default_scheme, *sorted(set(self.special.values()))]:
             found: Forest | None = None
@@ -235,7 +240,8 @@ class Trees:
         self._choose_update()
 
     def _choose_update(self) -> None:
-        """Let writes go straight to the default forest, unless some need one of the checks in `_update_with_care`."""
+        """Point `update` at the fast path, unless a rebuild, a move, damage or a second scheme requires extra
+        checks."""
         usual = not (self.special or self._unhashed or self._moving or self._damaged)
         self.update = self._default.update if usual else self._update_with_care
 
@@ -323,7 +329,8 @@ class Trees:
             digests, last = self._digests(prefix, prefix_end(prefix), MOVED_RECORDS_MAX)
             count += len(digests)
             if last or damaged or self._holds_damaged(prefix):
-                # There are too many records, or damage makes it uncertain which of them the old tree holds.
+                # Rebuild the partition instead: it has too many records to move, or the old tree may lack a damaged
+                # one.
                 self._discard(partition)
                 return count
             for key, digest in digests.items():
@@ -345,11 +352,12 @@ class Trees:
             if len(digests) >= limit or size_bytes >= STEP_BYTES_MAX:
                 upto = last + b"\x00"
                 break
-            # Early releases may have stored malformed keys. They are in no tree; `node.tombstones.sweep` reports them.
+            # Leave out malformed keys, which early releases may have stored. `node.tombstones.sweep` reports them.
             digests[key] = self._digest(key, stored) if is_storage_key(key, self.partitions) else 0
             size_bytes += len(stored)
             last = key
-        # Queued writes are newer than the engine. Flushing them would run their callbacks in the middle of this step.
+        # Overlay the queued writes, which the scan cannot see. A flush would run their callbacks in the middle of this
+        # step.
         for key, queued in self._commits.queued_between(begin, upto):
             digests[key] = self._digest(key, queued) if queued is not None else 0
         return digests, last if upto != end else b""

@@ -29,7 +29,7 @@ EACH = "each"
 FOLLOW = "default"
 """The value that resets a property to the cluster's default."""
 ALL_REGIONS = "all"
-"""How `regions` is shown when it is not set."""
+"""The text that is displayed for `regions` if a bucket does not set it."""
 DEFAULTS = b""
 """The bucket name that stands for the cluster's defaults. No real bucket has an empty name."""
 TTL_S_MAX = 100 * 365 * 86_400
@@ -62,7 +62,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     regions: str | UnsetType = UNSET
     """The names of the regions that store the bucket, separated by commas. Unset means all regions."""
     read_only: bool | UnsetType = UNSET
-    """True if clients cannot write. Only a load, a rollback or `restore --replace` changes the keys."""
+    """True if clients cannot write. Only an operator's bulk load, rollback or `restore --replace` changes the keys."""
 
     @property
     def region_names(self) -> list[str]:
@@ -191,7 +191,8 @@ class BucketTable(msgspec.Struct, frozen=True):
     buckets: dict[bytes, BucketSettings] = {}
     """The settings of each bucket that has any."""
     converts: bytes | UnsetType = UNSET
-    """The bucket (or `DEFAULTS`) whose `conflicts` a plan changes. Set only in the table from before that plan."""
+    """The bucket (or `DEFAULTS`) whose `conflicts` setting the running plan changes. It is set only in the old table,
+    which the ring keeps until the plan ends."""
 
     def settings(self, bucket: bytes) -> BucketSettings:
         return self.defaults if bucket == DEFAULTS else self.buckets.get(bucket, NOTHING_SET)
@@ -231,10 +232,11 @@ class BucketTable(msgspec.Struct, frozen=True):
         return table
 
     def with_quorums_of(self, other: BucketTable, several_regions: bool = False) -> BucketTable:
-        """Return the table that applies until a plan ends: this one, with the n, r, w and regions of the old `other`.
+        """Return the table that applies while a plan runs: this new table, with the n, r, w and regions of the old,
+        `other`.
 
-        Some buckets also keep their old `conflicts`: the one that the plan converts, and any that becomes
-        `conflicts=none` while a majority of its replicas may lack a write or several regions store it.
+        The bucket that the plan converts also keeps its old `conflicts`. So does a bucket that becomes
+        `conflicts=none`, if its old R or W was below a majority or if several regions store it.
         """
 
         def settings(name: bytes, mine: BucketSettings, theirs: BucketSettings) -> BucketSettings:
@@ -258,7 +260,7 @@ class BucketTable(msgspec.Struct, frozen=True):
 
 
 def needs_serialised(bucket: bytes) -> str:
-    """Return the error message for a conditional write to an always-writable bucket, including the remedy."""
+    """Return the error message for a conditional write to a bucket without `conflicts=none`, including the remedy."""
     name = bucket.decode(errors="backslashreplace")
     return (
         f"conditions need a conflicts=none bucket, and '{name}' is always writable: two clients could both meet the "

@@ -56,7 +56,7 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
 def quotas(members: Sequence[Member], partitions: int, held: Mapping[int, int]) -> dict[int, int]:
     """Return how many tokens each member should own: its share by weight, rounded so that all sum to `partitions`.
 
-    `held` is what each member owns now. Members that would otherwise lose a token are rounded up first.
+    `held` counts each member's current tokens. To move less data, members that would lose a token are rounded up first.
     """
     weight = sum(member.weight for member in members)
     quota = {member.number: partitions * member.weight // weight for member in members}
@@ -71,7 +71,7 @@ def quotas(members: Sequence[Member], partitions: int, held: Mapping[int, int]) 
 def given_places(previous: Sequence[int], quota: Mapping[int, int], n: int) -> list[int]:
     """Return the tokens that must change owner to bring every member down to its quota, ascending.
 
-    They are chosen evenly around the ring, and n apart where possible, because most of them go to the same new member.
+    Most of them go to the same new member, so they are spread evenly around the ring, at least `n` apart if possible.
     """
     held = Counter(previous)
     surplus = {number: held[number] - quota.get(number, 0) for number in sorted(held)}

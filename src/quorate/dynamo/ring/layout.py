@@ -20,12 +20,12 @@ from quorate.base.members import Member
 HOST_CROWDING = 100
 ZONE_CROWDING = 1
 HOST_PENALTY_TOKENS = 4.0
-"""A member must be this many tokens behind its quota before it gets a token next to another of the same host."""
+"""The penalty, in tokens, for dealing a member a token close to another token on the same host."""
 ZONE_PENALTY_TOKENS = 1.0
 VARIATION_TOKENS = 1.0
 """The size of the pseudo-random term that varies the order of dealing."""
 SWAPS_TRIED_MAX = 8_000
-"""Limits `mend` to a fraction of a second, even if the hosts are so uneven that some crowding must remain."""
+"""The most swaps that `mend` tries. This keeps it under a second, even if some crowding cannot be removed."""
 SWAP_DISTANCE_MAX = 256
 
 UNOWNED = 0
@@ -66,8 +66,8 @@ class Layout:
     def mend(self, before: Sequence[int] | None, extra_moves: int) -> None:
         """Swap owners to reduce crowding.
 
-        At most `extra_moves` additional tokens may leave the owner that they have in `before`. Without `before` there
-        is no such limit.
+        `before` has the owners in the previous ring, if there is one. The swaps then move at most `extra_moves` more
+        tokens away from those owners, because each such move transfers data.
         """
         tries_left = SWAPS_TRIED_MAX
         size = len(self.owners)

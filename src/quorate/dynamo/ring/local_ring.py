@@ -23,7 +23,7 @@ class LocalRing:
 
     @property
     def position(self) -> tuple[int, int]:
-        """The sort key of this ring: how often an operator has forced a ring (`quorate force`), then its version."""
+        """The key by which rings are ordered: (how many rings `quorate force` has imposed, this ring's version)."""
         return 0, self.view.version
 
     @property
@@ -32,9 +32,10 @@ class LocalRing:
         return "this node is not serving yet"
 
     def admits(self, member: int, message: Versioned, age_ms: float) -> bool | None:
-        """Decide on a request whose ring version differs from this node's.
+        """Decide what to do with a request whose ring version differs from this node's.
 
-        False: reject it as stale. None: do not answer now. The request may be delivered again under a newer ring.
+        False means: reject it as stale. None means: do not answer, because a subclass will deliver the request again
+        once this node has the sender's newer ring.
         """
         return False
 

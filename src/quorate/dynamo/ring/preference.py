@@ -31,7 +31,7 @@ from quorate.dynamo.ring.ring import Ring
 ANCHOR_DISTANCE = 32
 """The number of partitions between two anchors. A larger distance saves memory, and makes walks longer."""
 FEW_MEMBERS_MAX = 6
-"""Up to this many members, many partitions have the same walk, and share one preference list."""
+"""In a cluster up to this size, many partitions have the same walk, so they share one cached preference list."""
 
 Replicas = tuple[int, ...]
 
@@ -154,7 +154,7 @@ def _check_count(n: int) -> None:
 
 
 def _anchors(owners: list[int], members: list[int]) -> list[list[int]]:
-    """Return the walk from every `ANCHOR_DISTANCE`-th partition, followed by the walk from where the ring closes.
+    """Return the walk from every `ANCHOR_DISTANCE`-th partition, and then the walk that wraps around to partition 0.
 
     Members that own no token come last in each walk, in ascending order.
     """

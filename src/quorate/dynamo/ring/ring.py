@@ -34,7 +34,7 @@ class Ring(msgspec.Struct, frozen=True):
     members: Members
     owners: Owners
     further: FurtherOwners = {}
-    """With several regions, each has its own owners. `owners` is the first region's, and these are the rest."""
+    """In a cluster with several regions, `owners` covers only the first. This maps each other region to its owners."""
 
     @property
     def partitions(self) -> int:

@@ -15,16 +15,17 @@ import msgspec
 from quorate.base.limits import REGIONS_MAX, REPLICAS_MAX
 
 ALL: Final = 0
-"""The bit set that means "every region". Other sets have one bit for each region."""
+"""Sets of regions are integers with one bit for each region. This special value means "every region"."""
 TOGETHER: Final = 1 << REGIONS_MAX
-"""A flag in a set of regions: their replicas vote as one consensus group, instead of one quorum in each region."""
+"""A flag added to a set of regions: the replicas of all those regions form one quorum, not one for each region."""
 
 
 Scheme = int
 """Identifies the buckets that have the same replicas for every partition. `scheme_of` builds it."""
 _SHIFT: Final = 8
 _COPIED: Final = 1 << 2 * _SHIFT - 1
-"""The bit of a scheme that `is_copied` tests. It is a spare bit of N, because a stored scheme has only four bytes."""
+"""Set in a scheme whose buckets have non-voting copies in other regions (`is_copied`). It uses a spare bit of the field
+for N, because a stored scheme has only four bytes."""
 
 assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
 
@@ -34,8 +35,8 @@ def scheme_of(
 ) -> Scheme:
     """Return the scheme of buckets that have `before` replicas before a plan and `after` replicas after it.
 
-    `regions_before` and `regions_after` are bit sets of the regions that store the buckets. `copied` means that the
-    other regions keep non-voting copies, both before and after.
+    `regions_before` and `regions_after` are bit sets of the regions that store the buckets. `copied` is true for
+    `conflicts=none` buckets that keep non-voting copies in other regions, both before and after the plan.
     """
     count = before if before == after else before << _SHIFT | after
     regions = regions_after if regions_before == regions_after else regions_before << _SHIFT | regions_after
@@ -78,7 +79,8 @@ class Quorum(msgspec.Struct, frozen=True):
     regions: int = 0
     """The bit set of the regions that store the bucket."""
     copied: bool = False
-    """True if the other regions keep non-voting copies. Only `conflicts=none` buckets have those."""
+    """True for a `conflicts=none` bucket that runs consensus in one region, and keeps non-voting copies in the
+    others."""
 
     @property
     def before(self) -> Quorum:
@@ -100,7 +102,8 @@ class Quorum(msgspec.Struct, frozen=True):
         return self.r + self.w > self.n
 
     def bootstrapped_min(self, after: int) -> int:
-        """How many of the `after` replicas must hold the data before a plan may switch to this quorum."""
+        """How many replicas must hold the data before a plan may switch to this quorum, if it leaves `after`
+        replicas."""
         return min(after, max(after - self.r + 1, self.w))
 
 
@@ -112,12 +115,14 @@ def sources_awaited(
     quorums: Iterable[Quorum],
     stays: bool = False,
 ) -> list[int]:
-    """Return the `replicas` that a bootstrapping copy must still be compared with. Empty means that it is complete.
+    """Return the `replicas` that a bootstrapping node must still compare its data with. Empty means that it has
+    finished.
 
-    `compared` are the replicas that it has been compared with. `lost` are those that are gone for good or have lost
-    their own data, and `down` those that cannot be reached now. A copy needs enough sources to intersect every write
-    quorum in `quorums`. A new copy also waits for all other reachable replicas; one that `stays` (it was a replica
-    before the plan) does not. Unreachable replicas come last in the result.
+    The node has already been compared with those in `compared`. Those in `lost` are gone for good or have lost their
+    data. Those in `down` cannot be reached now, and come last in the result.
+
+    To see every acknowledged write, the node needs at least one replica from every possible write quorum of `quorums`.
+    It also waits for all other reachable replicas, unless it `stays`: it was already a replica before the plan.
     """
     living = [number for number in replicas if number not in lost]
     left = [number for number in living if number not in compared]
@@ -128,5 +133,8 @@ def sources_awaited(
 
 
 def sources_needed(before: Sequence[int], living: Sequence[int], quorum: Quorum) -> int:
-    """How many `living` replicas intersect every write quorum of `before`: N − W + 1, or all if there are fewer."""
+    """How many `living` replicas to copy from, so that every write acknowledged by the replicas `before` is seen.
+
+    That is N − W + 1, or all of `living` if there are fewer.
+    """
     return min(max(1, len(before) - quorum.before.w + 1), len(living))

@@ -51,16 +51,16 @@ class Transition(msgspec.Struct, frozen=True):
     """The plan's id."""
     stage: Stage
     began: Count
-    """The ring version at which READ_OLD began. It identifies the plan when replicas report their bootstrap."""
+    """The ring version at which READ_OLD began. Replicas quote it to say for which plan they have bootstrapped."""
     since: Count
     """The first ring version of the current stage."""
     before: Side
     after: Side
     stopped: Numbers = []
-    """The members that the operator has declared lost. The plan does not wait for them, or for data only they hold."""
+    """The members that the operator has declared lost. The plan waits neither for them nor for their data."""
     fills_next_first: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if the plan changes which region serialises a bucket's pops (`node.leases.first_region`). The new one must
-    then bootstrap from the old one, which alone has seen every pop."""
+    """True if the plan changes the region that orders commands such as LPOP for a bucket (`node.leases.first_region`).
+    The new region must then copy the old one's data first, because only the old one has seen all those commands."""
 
     @property
     def reads_before(self) -> bool:

@@ -59,13 +59,15 @@ class Placement:
         self.stores = self_number in write_replicas
         """True if this node stores the partition's records."""
         self.may_act_as_fallback = self.stores or self_number in fallbacks
-        """True if this node may coordinate a write when no replica is reachable. False unless it is a member."""
+        """True if this node may coordinate a write when no replica is reachable: it is a replica or a fallback
+        itself."""
         self.partners = self.other_write_replicas
         """The members with which this node compares the partition's Merkle tree."""
         self.healthy_plan: Any = None
         """Caches the `PutPlan` that puts use while all replicas are healthy (`dynamo.quorum.put_plan`)."""
         self.sides: tuple[Replicas, ...] = ()
-        """The replicas before and after a membership change, or empty if they are the same. A write needs W of each."""
+        """The two sides during a membership change, or empty if they are equal. A write needs W replicas on each
+        side."""
 
         # In a cluster with several regions, `node.membership.view` overwrites the following attributes.
         self.all_replicas = write_replicas
@@ -75,9 +77,10 @@ class Placement:
         self.far: tuple[Replicas, ...] = ()
         """The replicas in each other region. They receive a write after the local replicas."""
         self.copies: Replicas = ()
-        """The members in this region that copy a `conflicts=none` bucket, but take no part in its consensus."""
+        """For a `conflicts=none` bucket whose consensus runs in another region: this region's non-voting replicas."""
         self.first_sides: tuple[Replicas, ...] = ()
-        """For each side, the replicas in the first of the bucket's regions. Empty unless several regions store it."""
+        """For each side, its replicas in the first region that stores the bucket. Empty unless several regions store
+        it."""
         self.spans_regions = False
         """True if the read replicas are in more than one region."""
         self.hands_over = False
@@ -109,7 +112,8 @@ class BucketView:
     )
 
     def __init__(self, properties: BucketProperties, quorum: Quorum, read: Quorum, placements: list[Placement]) -> None:
-        """`read` is `quorum` as it applies to the side that is read. In a steady ring the two are equal."""
+        """`quorum` has the bucket's N, R and W. `read` has those that reads use, which differ only during a ring
+        change."""
         self.properties = properties
         self.scheme = quorum.scheme
         self.placements = placements
@@ -117,7 +121,7 @@ class BucketView:
         """The number of replicas that can answer a read."""
         self.r = read.r if read.regions & TOGETHER else properties.r
         self.w_of_sides = (quorum.before.w, quorum.w)
-        """W before and after the change that is under way. The two differ only if the change sets another W."""
+        """W before and after the running ring change. The two are equal unless that change sets a new W."""
         self.w = max(self.w_of_sides)
         self.n_max = max(quorum.before.n, quorum.n, self.w)
         """The number of replicas that can acknowledge a write."""
@@ -147,7 +151,8 @@ class BucketView:
     def is_strict(self, placement: Placement) -> bool:
         """True if only replicas count towards W, and fallbacks do not.
 
-        With `w=each` this also holds while clients move to another region, because the fallbacks are in the old one.
+        A `w=each` bucket is also strict while the partition's requests move to another region, because its fallbacks
+        are all in the old region.
         """
         return self.strict or self.converting or (self.every_region and placement.hands_over)
 
@@ -156,15 +161,18 @@ class BucketView:
         if not placement.sides:
             return (w,)
         if w == self.w or (w < self.w and self.every_region and placement.hands_over):
-            return self.w_of_sides  # With w=each, a lower w must not skip the side in the other region.
+            # During a move between regions, `w=each` needs both sides' full W, even if `w` is lower.
+            return self.w_of_sides
         return tuple([min(w, len(side)) for side in placement.sides])
 
     def w_again(self, w: int, before: BucketView) -> int:
-        """W for a write that restarts after a ring change. It used `w` under the bucket's older view, `before`."""
+        """The W for a write that restarts after a ring change. If `w` was the default of `before`, use the new
+        default."""
         return self.w if w == before.w else min(w, self.n_max)
 
     def r_again(self, r: int, before: BucketView) -> int:
-        """R for a read that restarts after a ring change. It used `r` under the bucket's older view, `before`."""
+        """The R for a read that restarts after a ring change. If `r` was the default of `before`, use the new
+        default."""
         return self.r if r == before.r else min(r, self.n)
 
 
@@ -227,11 +235,14 @@ class ClusterView:
         return self.bucket_of(key).placement_of(key)
 
     def placements_of(self, scheme: Scheme) -> list[Placement]:
-        """Each partition's placement for the buckets with `scheme` (usually their N; see `schemes`). Empty if none."""
+        """Return each partition's placement for the buckets of one scheme, or [] if no bucket has that scheme.
+
+        A scheme identifies the buckets that have the same replicas. It is usually just their N (`schemes`).
+        """
         return self._placements.get(scheme, [])
 
     def quorums_read(self, scheme: Scheme) -> list[Quorum]:
-        """The N, R and W by which the buckets with `scheme` (see `schemes`) are currently read."""
+        """The N, R and W that reads now use, for the buckets whose replica placement is `scheme` (`schemes`)."""
         return [self._on_read_side(quorum) for quorum in self.quorums if quorum.scheme == scheme]
 
     def named(self) -> dict[bytes, BucketView]:

@@ -1,10 +1,13 @@
-"""Actors: the names under which a node appears in version vectors. They keep each write's *dot* (actor, counter)
-unique.
+"""Actors: the ids under which a node appears in version vectors.
 
-A node that has lost a record would count from 1 again, so it must then write as a new actor. An actor is a member's
-number and an *epoch*, a number that only grows. Beside each record, the store keeps a *marker*: its oldest actor for
-which the record is known to cover every write to the key, by that actor and all later ones. A put may reuse those
-actors. It takes (*mints*) a new epoch, which becomes the marker, if:
+Each write is identified by its *dot*: (actor, counter). A node that has lost a record would count from 1 again and
+repeat a dot, so it must then write as a new actor. An actor is a member's number and an *epoch*, a number that only
+grows.
+
+Beside each record, the store keeps a *marker*, which is one of this node's actors. The record is known to include every
+write to the key by that actor and by the node's later ones, so a put may reuse those actors. A put instead creates
+(*mints*) an actor with a new epoch, which becomes the marker, if:
+
 - the store holds no record of the key (a wiped disk, a dropped partition, a damaged record);
 - the record came only by replication, and so has no marker;
 - the marker's epoch is below the *floor*, the first epoch since a crash that may have lost writes;
@@ -33,7 +36,7 @@ EPOCH_MASK: Final = (1 << EPOCH_BITS) - 1
 ACTOR_MAX: Final = (1 << (MEMBER_BITS + EPOCH_BITS)) - 1
 
 EPOCH_GIVEN_MAX: Final = EPOCH_MASK - (1 << 44)
-"""The highest epoch that a wall clock or a peer can make a store skip to. The rest is left for counting up."""
+"""A store never jumps beyond this epoch, whatever its clock or a peer says. That leaves room to keep counting up."""
 
 BIRTH_RANDOM_BITS: Final = 7
 _BIRTH_MS_MAX: Final = EPOCH_GIVEN_MAX >> BIRTH_RANDOM_BITS
@@ -62,14 +65,15 @@ def epoch_of(actor: Actor) -> int:
 
 
 def vouches(local_actor: Actor, floor_epoch: int, member: int) -> bool:
-    """True if `member` may reuse `local_actor`, a record's marker (0: none): it is its own, and not below the floor."""
+    """True if `member` may reuse the marker `local_actor`: it is one of its own actors, and is not below the floor."""
     return local_actor >> EPOCH_BITS == member and local_actor & EPOCH_MASK >= floor_epoch and local_actor != 0
 
 
 def remembers(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
-    """True if the local clock `known` covers all writes in `told` by `marker` and by this member's later actors.
+    """True if the local clock `known` has every write that the clock `told` lists for `marker` or its member's later
+    actors.
 
-    If not, the store has issued dots that its record lacks, and continuing the actor could issue them again.
+    If not, this node has issued dots that its record lacks, and reusing those actors could issue them again.
     """
     end = (marker >> EPOCH_BITS) + 1 << EPOCH_BITS
     for actor, counter in told.items():  # noqa: SIM110 - as in `version_vectors`
@@ -79,7 +83,10 @@ def remembers(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
 
 
 def unobstructed(marker: Actor, record: Record, seen: VersionVector) -> Actor:
-    """An actor that a put may reuse: the marker or a later one with no write in `record` beyond `seen`. 0 if none."""
+    """Return an actor that a put may reuse, or 0 if there is none.
+
+    It is `marker` or a later actor of the same member, and the writer has `seen` all of its writes in `record`.
+    """
     obstructed = [s.actor for s in record.siblings if end_of_block(seen.get(s.actor, 0)) < s.counter]
     if record.elements:
         obstructed += [
@@ -98,8 +105,8 @@ def first_epoch(wall_ms: int, random_bits: int) -> int:
     """The first epoch of a new store: milliseconds since 2020, followed by 7 random bits.
 
     A wiped disk loses its epoch counter, so the wall clock provides a start above all earlier epochs. That fails only
-    if the store minted over 128 epochs per millisecond, or the clock was set back, which the random bits guard against.
-    Raises `StartupError` if the clock is clearly wrong.
+    if the old store used over 128 epochs per millisecond, or if the clock was set back. The random bits make a
+    collision less likely then. Raises `StartupError` if the clock is clearly wrong.
     """
     since_2020_ms = wall_ms - _UNIX_MS_2020
     if not 0 <= since_2020_ms < _BIRTH_MS_MAX:
@@ -111,7 +118,8 @@ def first_epoch(wall_ms: int, random_bits: int) -> int:
 
 
 class EpochCounter:
-    """Hands out a node's epochs, up to a *ceiling* that is stored first, so that a crash cannot repeat one."""
+    """Hands out a node's epochs below a *ceiling*. The ceiling is stored in advance, so no epoch repeats after a
+    crash."""
 
     def __init__(self, member: int, next_epoch: int) -> None:
         """`next_epoch` is the last durable ceiling, or `first_epoch` for a new store."""

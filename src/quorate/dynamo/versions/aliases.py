@@ -16,7 +16,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.dynamo.versions.record_types import Record, Sibling, VersionVector
 
 ALIAS_END: Final = 1 << 48
-"""Aliases are below this number and real actors are not, so aliases sort first."""
+"""Every alias is below this number and no real actor is, so aliases come first in a sorted clock."""
 
 
 def alias_of(actor: int, counter: int) -> int:
@@ -24,7 +24,8 @@ def alias_of(actor: int, counter: int) -> int:
 
 
 def aliased(clock: VersionVector, siblings: list[Sibling]) -> list[Sibling]:
-    """`siblings` as they are encoded: each under its alias, if the sorted `clock` has one for it."""
+    """Return `siblings` for encoding: each has its alias as its actor, if `clock` has that alias. `clock` must be
+    sorted."""
     for first in clock:
         if first >= ALIAS_END:
             return siblings

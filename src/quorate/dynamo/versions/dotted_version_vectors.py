@@ -34,11 +34,12 @@ from quorate.dynamo.versions.record_types import (
 from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block, join
 
 Choice = Callable[[Sibling, Sibling], Sibling]
-"""Chooses between two different copies of one write. The order of its arguments must not matter."""
+"""Chooses between two siblings that have the same dot but differ, say in their expiry. It must be commutative."""
 
 
 def next_counter(record: Record | None, seen: VersionVector, actor: Actor) -> int:
-    """The counter of the next put by `actor`: above all that the record or the writer knows of this actor."""
+    """The counter for the next put by `actor`. It exceeds that actor's counter in both `record` and the context
+    `seen`."""
     known = 0 if record is None else record.clock.get(actor, 0)
     return end_of_block(max(known, seen.get(actor, 0))) + 1
 
@@ -95,7 +96,8 @@ def _all_survive(siblings: list[Sibling], other: Record) -> bool:
 
 
 def _survivors(left: Record, right: Record, choose: Choice) -> list[Sibling]:
-    """The siblings that both records hold, or that one holds and the other does not know."""
+    """The siblings that survive a merge: those in both records, and those that the other record's clock does not
+    cover."""
     kept: dict[Dot, Sibling] = {}
     theirs = {sibling.dot: sibling for sibling in right.siblings}
     for sibling in left.siblings:
@@ -130,7 +132,8 @@ def is_live(sibling: Sibling, now_ms: int) -> bool:
 def own_expiry_ms(kind: int, expiry_ms: int) -> int:
     """The expiry that a client has set for a value (0: never), or -1 if the value follows its bucket's TTL.
 
-    Values from the first release lack `BY_BUCKET`, and count as set by a client: they must not begin to expire.
+    Values from the first release never have the flag `BY_BUCKET`. They count as set by a client, so that an upgrade
+    does not make them expire.
     """
     return expiry_ms if kind % EXPIRY_CHANGED < BY_BUCKET else -1
 

@@ -1,13 +1,13 @@
-"""Keeps the epoch counter on disk. Each *epoch* gives this node a new name in version vectors (`actor`).
+"""Keeps the epoch counter on disk. Each *epoch* gives this node a new id, or *actor*, in version vectors (`actor`).
 
-No crash or restored copy may repeat an epoch. So the store reserves a block of epochs with an fsync before it uses the
-first, and resumes above that block's end, the *ceiling*. An old copy cannot know what was reserved since, so the
-counter also starts no lower than the wall clock (`first_epoch`). If the stored counter is damaged, the node refuses to
-start.
+No epoch may be used twice, even after a crash or a restore from an old copy of the data directory. So the store
+reserves a block of epochs with an fsync before it uses the first, and resumes above that block's end, the *ceiling*. An
+old copy cannot know what was reserved since, so the counter also starts no lower than the wall clock (`first_epoch`).
+If the stored counter is damaged, the node refuses to start.
 
 The *floor* is the oldest epoch under which the node may still write. It rises when the store opens and may have lost
-writes: after a power failure, or if it is a copy. If only the peers can tell whether it is a copy, the floor rises
-until they have confirmed that it is not.
+writes: after a power failure, or if it is an old copy. If only the peers can tell whether it is an old copy, the floor
+stays raised until they have confirmed that it is not.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class _Persisted(msgspec.Struct, array_like=True):
     ceiling: int
     floor: int
     former_floor: int = 0
-    """The floor to return to once the peers confirm that this store is not an old copy. 0: the floor stays."""
+    """If the floor is raised only until the peers confirm that this store is no old copy: its earlier value. Else 0."""
 
 
 class Epochs:
@@ -63,7 +63,10 @@ class Epochs:
         self._counter = EpochCounter(member, self.born)
 
     def _judge(self, report: OpenReport, ceiling: int) -> None:
-        """Raise the floor if writes may be lost. Store it now, because the next fsync erases the signs of the loss."""
+        """Raise the floor if `report` shows that the store may have lost writes.
+
+        The floor is written immediately, because the next fsync erases the evidence of the loss.
+        """
         if report.may_have_lost_writes or report.witness == Witness.DISAGREES:
             self.floor, self._former_floor = self.born, 0
         elif report.witness == Witness.SILENT:
@@ -108,10 +111,11 @@ class Epochs:
         return above
 
     def pass_over(self, known_epoch: int, done: Callable[[], None]) -> None:
-        """Skip past `known_epoch`, which another cluster's member with the same number may have used.
+        """Skip past `known_epoch`, so that this node's actors differ from those in another cluster's backup.
 
-        A restore calls this before it stores that cluster's records. The old epochs stay in use until `done` is called,
-        so no put waits for the disk. `done` is also called if the disk fails.
+        That cluster may have had a member with this node's number. A restore calls this before it stores the records.
+        The old epochs stay in use until `done` is called, so no put waits for the disk. `done` is also called if the
+        disk fails.
         """
         counter = EpochCounter(self._member, self._above(max(known_epoch, self._ceiling), certain=False))
 
@@ -129,21 +133,23 @@ class Epochs:
         return self._ceiling
 
     def _above(self, ceiling: int, certain: bool) -> int:
-        """The epoch to resume at, after epochs up to `ceiling` were reserved. `certain`: no copy has reserved more."""
+        """Return an unused epoch, at least `ceiling`. Unless `certain`, a copy of this store may have used higher
+        ones."""
         if not certain:
-            # The random part keeps two copies of one store apart, even if the wall clock is behind.
+            # Skip a random number of epochs, so that two copies of one store differ even if the wall clock is behind.
             ceiling += self._rng.below(EPOCHS_SKIPPED_MAX)
         try:
             return max(ceiling, first_epoch(self._clock.wall_ms(), self._rng.below(1 << BIRTH_RANDOM_BITS)))
         except StartupError:
-            return ceiling  # Only a new store needs a correct wall clock.
+            return ceiling  # The wall clock is wrong, but the stored ceiling is enough to resume.
 
     def _reserve(self) -> None:
         self._reserving = True
         counter = self._counter
 
         def reserved(durable: bool) -> None:
-            if durable and counter is self._counter:  # The counter may have been replaced since.
+            # Ignore the reservation if the counter was replaced during the fsync.
+            if durable and counter is self._counter:
                 self._reserving = False
                 counter.reserve(EPOCHS_PER_BLOCK)
                 ready, self._ready = self._ready, _nothing

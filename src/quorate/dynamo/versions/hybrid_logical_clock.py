@@ -4,13 +4,14 @@ A time is one integer: Unix milliseconds << 16 | a logical counter. If the wall 
 counter keeps rising, and carries into the milliseconds.
 
 Invariants (Kulkarni et al., "Logical Physical Clocks", OPODIS 2014):
+
 - A write is later than all that its writer has seen, whatever the wall clocks show. The exception is a forged time of
-  `TIME_MAX` (the year 6429), where dots break the tie.
-- The times of one clock only grow, except those that must follow a time beyond the trusted skew.
+  `TIME_MAX` (the year 6429), where the writes' ids break the tie.
+- The times of one clock only grow, except for a write that must follow a time more than `skew_max_ms` ahead.
 - No peer or context can move the clock more than `skew_max_ms` ahead of the local wall clock.
 
-Rejected: refusing a put whose context is far ahead, which makes the key unwritable; adopting its time, by which one
-machine with a wrong year would set every node's clock for good.
+Rejected: refusing a put whose context is far ahead, which makes the key unwritable; adopting that context's time, which
+lets one machine with a wrong year set every node's clock for good.
 """
 
 from __future__ import annotations
@@ -30,9 +31,10 @@ class HybridLogicalClock:
         self._last = 0
 
     def tick(self, wall_ms: int, after: int = 0) -> int:
-        """A time for a new write: later than `after`, which its writer has seen, and than all earlier ticks.
+        """Return the time for a new write. It is later than `after`, the latest time that the writer has seen.
 
-        If `after` is over `skew_max_ms` ahead, this returns `after` + 1 and leaves the clock alone, so times can tie.
+        If `after` is more than `skew_max_ms` ahead, the result is `after` + 1 and the clock does not advance. Only in
+        that case can two calls return the same time.
         """
         time = wall_ms << LOGICAL_BITS
         if time <= self._last:

@@ -33,11 +33,11 @@ from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.net.messages import NO_PREVIOUS
 
 Coordinated = tuple[PutResult, bytes, int, int, bool]
-"""A put that is ready to be stored: the client's result, the encoded record, its marker, the digest of the record that
-it directly follows (or `NO_PREVIOUS`), and whether it should replace all that other replicas hold."""
+"""A put that is ready to be stored: (the client's result, the encoded record, its marker, the previous record's digest
+or `NO_PREVIOUS`, whether the put should also replace versions that only other replicas hold)."""
 
 COUNTER_MAX: Final = 1 << 62
-"""No actor counts this far. A higher counter comes from a faulty peer, and the actor is abandoned."""
+"""A counter above this can only come from a faulty peer. The next put then uses a new actor, to avoid an overflow."""
 
 
 def limit_siblings(old: Record | None, new: Record) -> None:
@@ -72,7 +72,8 @@ class NewVersions:
         if seen.key_hash and seen.key_hash != name:
             raise CallerError(FOREIGN_CONTEXT)
         if not descends(here.clock, seen.clock):
-            previous_digest = NO_PREVIOUS  # The writer has seen writes that this replica lacks.
+            # The context has writes that the old record lacks, so replicas must do a full merge.
+            previous_digest = NO_PREVIOUS
         if not (vouches(marker, self._epochs.floor, self._member) and remembers(marker, here.clock, seen.clock)):
             marker = 0
         replaces_all = request.context is None or last_write_wins
@@ -91,9 +92,9 @@ class NewVersions:
         return result, encode_record(new), marker, previous_digest, replaces_all
 
     def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
-        """The actor for a put that replaces `replaced` (None: everything), and the record's new marker.
+        """Choose the actor for a put, and return it with the record's new marker. A `marker` of 0 forces a new actor.
 
-        Pass 0 as `marker` to force a new actor.
+        `replaced` covers the versions that the put replaces. None means all of them.
         """
         if record is None or not marker:
             marker = self._epochs.mint()

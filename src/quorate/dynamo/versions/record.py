@@ -82,7 +82,7 @@ def in_order(clock: VersionVector) -> bool:
 
 
 def decode_record(body: bytes) -> Record:
-    """Raises `msgspec.DecodeError` if `body` is not a valid record."""
+    """Decode and validate a record. Raises `msgspec.DecodeError` if `body` is not a valid one."""
     try:
         record: Record = _decode(body)
     except (UnicodeDecodeError, RecursionError) as error:
@@ -106,7 +106,8 @@ def refuse_contradictions(record: Record) -> None:
 
 
 def _are_in_order(elements: Elements, clock: VersionVector) -> bool:
-    """True if `elements` are sorted by name and dot, and `clock` covers them. Every replicated write runs this loop."""
+    """True if `elements` are sorted by name and dot, and `clock` covers them. This loop is on the hot path of
+    writes."""
     last_name, last = b"", None
     last_actor = known = 0
     for element in elements:

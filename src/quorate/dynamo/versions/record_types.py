@@ -3,8 +3,8 @@
 The first fields of each struct are the paper's. The later ones serve features in `node/`, and can be skipped at a first
 reading. Structs are encoded as arrays, so the order of their fields is part of the stored format.
 
-All attempts at one write share an *operation id*. A write that replaces one attempt *ends* that operation: it lists the
-id, and readers ignore the other attempts (`node.retries.attempts`).
+A retried write may be stored several times. These *attempts* share an *operation id*. A later write that replaces one
+attempt *ends* the operation: it lists that id, and readers then ignore the other attempts (`node.retries.attempts`).
 """
 
 from __future__ import annotations
@@ -46,9 +46,11 @@ Ended = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_CEILING)]
 VALUE: Final = 0
 TOMBSTONE: Final = 1
 BLIND: Final = 1
-"""A flag in `Sibling.kind`: the value was written without a context. Never set alone, since 1 means `TOMBSTONE`."""
+"""A flag in `Sibling.kind`: the put had no context. It is only used with other flags, because 1 alone is
+`TOMBSTONE`."""
 BY_BUCKET: Final = 2
-"""Added to `Sibling.kind` if the expiry comes from the bucket's TTL, and again when a shorter bucket TTL applies."""
+"""Added to `Sibling.kind` if the expiry comes from the bucket's TTL. It is added again each time a lower bucket TTL
+shortens the expiry, so that the shortened copy wins a merge."""
 EXPIRY_CHANGED: Final = 1 << 8
 """Added to `Sibling.kind` each time a client changes the expiry. Of two copies of a value, the higher `kind` wins."""
 KIND_MAX: Final = 1 << 62
@@ -66,18 +68,18 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
     """Empty means application/octet-stream."""
     kind: Annotated[int, Meta(ge=0, le=KIND_MAX)] = VALUE
-    """`TOMBSTONE`, or for a value the sum of `VALUE`, `BLIND`, and multiples of `BY_BUCKET` and `EXPIRY_CHANGED`."""
+    """`TOMBSTONE` for a deletion. For a value: `VALUE` plus the flags and counts defined above, such as `BY_BUCKET`."""
     expiry_ms: Count = 0
-    """The Unix time at which the value expires; 0: never. A tombstone whose `time` is backdated keeps its real time
-    here (`node.buckets.conversion_rules`)."""
+    """The Unix time at which the value expires, or 0 for never. A tombstone never expires, so it can reuse this field:
+    if its `time` was backdated, this holds its real time (`node.buckets.conversion_rules`)."""
     operation: Hash = 0
     """The client's operation id, or 0. Siblings with the same id are attempts at one write."""
     ended: Ended = ()
-    """The operations that this write ends: retried writes that it has replaced, directly or indirectly, and its own if
-    it is a retry. Some entries are flags instead (`node.versions.losers`, `node.retries.retention`)."""
+    """The ids of the operations that this write ends: those of the writes that it has replaced, directly or indirectly,
+    and its own if it is a retry. Some entries are flags, not ids (`node.versions.losers`, `node.retries.retention`)."""
     deleted: Operations = ()
-    """Holds part of `ends` in a tombstone, and `origin` and `stamp` in a value. A separate field would change the
-    encoding of every record."""
+    """In a tombstone: the operation ids of the deleted values. In a value: the data of the properties `origin` and
+    `stamp`. They share this field because adding another would change the encoding of every record."""
 
     @property
     def dot(self) -> Dot:
@@ -85,16 +87,18 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def origin(self) -> tuple[int, ...]:
-        """For an edit that keeps the TTL, such as APPEND: the write at which that TTL began (`node.expiry.origins`)."""
+        """For an edit that keeps the TTL, such as APPEND: identifies the write that set it (`node.expiry.origins`)."""
         return () if self.kind == TOMBSTONE else self.deleted[:2]
 
     @property
     def stamp(self) -> tuple[int, ...]:
-        """Two times that order concurrent TTL changes of such an edit (`node.expiry.origins.Stamp`). May be empty."""
+        """For an edit such as APPEND: two times that order concurrent changes of its TTL
+        (`node.expiry.origins.Stamp`)."""
         return self.deleted[2:] if self.kind != TOMBSTONE and len(self.deleted) == 4 else ()
 
     def with_origin(self, origin: tuple[int, ...], stamp: tuple[int, ...]) -> Sibling:
-        """A copy of this value with the given `origin` and `stamp`."""
+        """Return a copy of this value with new TTL bookkeeping. The properties `origin` and `stamp` explain the
+        arguments."""
         return msgspec.structs.replace(self, deleted=(*origin, *stamp))
 
     @property
@@ -129,18 +133,21 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     key_hash: Hash = 0
     """The hash of the key that the context belongs to, or 0 if that is unknown."""
     ended: Ended = ()
-    """The `Sibling.ended` entries of the siblings that were read. A put with this context inherits them."""
+    """The operation ids that the siblings read had ended (`Sibling.ended`). A put with this context ends them too."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
-    """How much of each node's share of a counter was read. A put with this context subtracts that."""
+    """For a counter: the amount that the client read from each node's share. A put with this context subtracts it."""
     shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None
-    """The actors of the siblings that were read; None: all actors. Other writes in `clock` were already overwritten. If
-    their coordinator writes them again (`node.plain.second_round`), this context does not cover that."""
+    """The actors of the siblings that the client read, or None for all actors in `clock`. The other actors' writes were
+    already overwritten. If a coordinator repeats such a write (`node.plain.second_round`), a put with this context must
+    not replace it."""
     operations: Operations = ()
     """The operation ids of the siblings that were read. A put with this context also ends their other attempts."""
     since: Count = 0
-    """For a collection or counter: writes before this time had expired, so a put keeps them (`node.expiry.unread`)."""
+    """For a collection or counter: elements older than this time had expired, so the client did not see them. A put
+    with this context keeps them, because another replica may have extended their TTL (`node.expiry.unread`)."""
     unread: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] = ()
-    """For a plain value: the actors whose values had expired, and so were not read. A put keeps those values."""
+    """For a plain value: the actors whose values had expired, so the client did not see them. A put with this context
+    keeps those values, because another replica may have extended their TTL."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)

@@ -32,7 +32,7 @@ log: Final = logging.getLogger(__name__)
 
 
 Previous = tuple[Record | None, int, int]
-"""What a put builds on: the local record, its marker, and its digest (`NO_PREVIOUS` if it is damaged)."""
+"""The state of a key before a put: (the local record, its marker, its digest or `NO_PREVIOUS` if it is damaged)."""
 CommitCallback = Callable[[Any, bool], None]
 
 
@@ -96,7 +96,8 @@ class RecordStore:
         return found
 
     def read_written(self, key: bytes, remember: bool = True) -> Stored | None:
-        """Like `read`, but first flushes a queued write of the key, so a crash cannot undo what a peer is sent."""
+        """Like `read`, but first flush any queued write of the key, so that a crash cannot undo what a reader has
+        seen."""
         self._commits.write_if_queued(key)
         return self.read(key, remember)
 
@@ -108,7 +109,7 @@ class RecordStore:
             log.error("a stored record is damaged; another replica restores it if it can (key %r)", key)
 
     def previous(self, key: bytes) -> Previous:
-        """What a put of `key` builds on. A damaged record counts as absent. Raises `StorageError`."""
+        """Read the record that a put of `key` will update. A damaged record counts as absent. Raises `StorageError`."""
         try:
             stored = self.read(key)
         except DamagedRecord:
@@ -118,7 +119,8 @@ class RecordStore:
         return self._readable(key, stored[2]), stored[1], stored[0]
 
     def _readable(self, key: bytes, body: bytes) -> Record | None:
-        """Decode a stored record. None if it has a valid checksum but cannot be decoded; the next write replaces it."""
+        """Decode a stored record. If it is invalid despite a correct checksum, log that and return None, as if
+        absent."""
         try:
             return self._values.decode(key, body)
         except msgspec.DecodeError as error:
@@ -145,16 +147,18 @@ class RecordStore:
         self._commits.wait(synced, callback, argument)
 
     def queue(self, key: bytes, body: bytes, marker: int, replaced: int) -> None:
-        """Like `write`, but without a callback: one `CommitQueue.wait` can follow for many records."""
+        """Like `write`, but without a callback. The caller can queue many records, and then call `CommitQueue.wait`
+        once."""
         digest = digest_of(key, body)
         self._trees.update(key, digest ^ replaced if replaced != NO_PREVIOUS else digest)
         self._cache.put(key, (digest, marker, body))
         self._commits.queue(key, pack(digest, marker, body))
 
     def take_next(self, key: bytes, body: bytes, previous_digest: int) -> bool:
-        """Queue a peer's record unmerged, if the local one has `previous_digest` and it is no collection or counter.
+        """The fast path of `merge`: queue a peer's record as it is, because it is the local record plus one write.
 
-        Returns False if it needs `merge`. Raises `PeerError`.
+        Returns False, and queues nothing, if the local record does not have `previous_digest` or the peer's holds a
+        collection or counter. Raises `PeerError`.
         """
         try:
             stored = self.read(key)
@@ -185,10 +189,11 @@ class RecordStore:
     ) -> None:
         """Merge a peer's encoded record into the local one. Raises `PeerError` or `StorageError` before any write.
 
-        If the local record has `previous_digest`, the peer's directly follows it, and is stored without a merge. If
-        `Values.conflict` finds a conflict for these `flags`, `on_conflict((argument, conflict), durable)` replaces the
-        callback. `is_record`: `body` is known to be valid. `may_wait`: the caller can repeat the call later, so a long
-        merge is refused.
+        - `previous_digest`: if the local record has this digest, `body` is that record plus one write, and replaces it.
+        - `on_conflict`: if `Values.conflict` finds a conflict for these `flags`, `on_conflict((argument, conflict),
+          durable)` is called instead of `callback`.
+        - `is_record`: `body` is known to be valid, so it may not need decoding.
+        - `may_wait`: the caller can try again later, so a merge that would block for long raises `StorageError`.
         """
         theirs = None if is_record and not self._values.must_decode(body) else record_of_peer(body)
         if theirs is not None:
@@ -244,9 +249,10 @@ class RecordStore:
             if body == mine_body:
                 self._commits.wait(synced, callback, argument)
                 return
-            merged = theirs  # Rewrite a non-canonical encoding, or the digests never converge.
+            merged = theirs  # The stored bytes are not canonical. Rewrite them, or replicas' digests would never match.
         if marker and not remembers(marker, mine.clock, merged.clock):
-            # The peer has a write by this node that the local record lacks. Reusing its actor could repeat a dot.
+            # The peer has a write by this node that the local record lacks. Drop the marker, so that the next put uses
+            # a new actor and cannot repeat that write's version number.
             self._count("actors_disowned")
             marker = 0
         merged_body = body if merged is theirs else encode_record(merged)
@@ -280,7 +286,8 @@ class RecordStore:
             self._commits.put(key, None, False, lambda argument, durable: None, None)
 
     def replace_collected(self, key: bytes, digest: int, body: bytes, callback: CommitCallback, argument: Any) -> bool:
-        """Like `remove`, but store `body` instead: the same record and clock, without garbage-collected tombstones."""
+        """Replace the record by `body`, a copy without garbage-collected tombstones. False if it no longer has
+        `digest`."""
         try:
             stored = self.read(key)
         except DamagedRecord:

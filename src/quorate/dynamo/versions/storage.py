@@ -43,7 +43,8 @@ class Storage:
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
         self.versions = self._open_versions(ports)
         self.first_actor = 0
-        """While this node writes cut off from all others, it uses no actor below this (`node.buckets.lone_spans`)."""
+        """While this node accepts writes cut off from all peers: the lowest version-vector id that those writes may
+        use. Otherwise 0. It lets `node.buckets.lone_spans` recognise those writes later."""
         self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.values = self._open_values(ports)
         self.records = RecordStore(ports, self.commits, self.cache, self.trees, self.hybrid_clock, self.values)
@@ -70,7 +71,8 @@ class Storage:
         return self._view.discards(key)
 
     def withholds_records(self) -> bool:
-        """True if anti-entropy must pause, because some records must not spread (`node.transactions.withheld`)."""
+        """True if anti-entropy must pause, because peers must not receive some records yet
+        (`node.transactions.withheld`)."""
         return False
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:

@@ -50,23 +50,23 @@ class Values:
         """Raise `StorageError` if `record` refers to pages that this node lacks."""
 
     def require_short_merge(self, key: bytes, record: Record) -> None:
-        """Raise `StorageError` if merging `record` is too slow for one step, and must first be prepared in several."""
+        """Raise `StorageError` if merging `record` would block the event loop too long, and must be prepared first."""
 
     def fetch_pages(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
-        """Wait until a record from `member` can be merged. False: its pages could not be fetched."""
+        """Fetch from `member` the pages that the record `body` refers to. The result is False if that failed."""
         return Wait(lambda resume: resume(True))
 
     # `RecordStore` calls these hooks for each record from a peer, before it writes anything.
 
     def must_decode(self, body: bytes) -> bool:
-        """True if `note_next` must see this record, even if it is known to be valid."""
+        """True if `body` must be decoded and passed to `note_next`, even though it needs no validation."""
         return False
 
     def note_next(self, key: bytes, stored_body: bytes, theirs: Record) -> None:
         """Called when `theirs` is the stored record plus one write. `stored_body` is empty if none is stored."""
 
     def note_merging(self, key: bytes, mine: Record | None, theirs: Record) -> None:
-        """Called before any other merge of `theirs`. `mine` is None if no readable record is stored."""
+        """Called before `theirs` is merged, if `note_next` does not apply. `mine` is the local record, or None."""
 
     def note_new(self, key: bytes, record: Record) -> None:
-        """Called when a transfer brings the record of a key that is absent here."""
+        """Called when anti-entropy or a bootstrap stores the record of a key that was absent here."""
