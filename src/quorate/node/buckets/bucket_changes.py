@@ -52,15 +52,18 @@ from quorate.node.transactions.partial_transactions import moves_any
 from quorate.node.transactions.trace_survey import TraceSurvey
 
 PATIENCE_MS: Final = 1_000.0
-"""How long a change waits for an earlier plan and for its own, before it replies."""
+"""How long a request waits for plans before it replies: first for any plan that is already running, then for its
+own."""
 ROUND_TRIPS: Final = 8
-"""The number of round trips to the farthest member that are added to `PATIENCE_MS`, for a plan's votes."""
+"""The deadline grows by this many round trips to the farthest member, because a plan needs several rounds of votes."""
 CONVERSION_PATIENCE_MS: Final = 2_500.0
-"""Added to `PATIENCE_MS` for `conflicts`, since applications rely on the new mode immediately. Clients wait 5 s."""
+"""Extra waiting time for a change of `conflicts`, since applications rely on the new mode as soon as they get the
+reply. The total must stay below the clients' timeout of 5 s."""
 CONFIRMATION_MS_MIN: Final = 500.0
 """The least time that members get to confirm `conflicts=none`, even if the plan has used up the deadline."""
 ABANDONED_MS: Final = 10_000
-"""If a switch of `conflicts` stays unfinished for between one and two times this long, any member cancels it."""
+"""A member cancels a switch of `conflicts` that is still unfinished after this long, plus a random delay of up to the
+same length."""
 ASK_INTERVAL_MS: Final = 20.0
 ASK_TIMEOUT_MS: Final = 200.0
 ASKED_MAX: Final = 10
@@ -130,14 +133,15 @@ class BucketChanges:
                 return failure
         plan = self._view.ring.transition
         if found is not None and plan is not None and plan.reads_before and "becomes" not in self.document(bucket):
-            plan = None  # The running plan belongs to another change.
+            plan = None  # The running plan belongs to another change, so do not wait for it.
         while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
             if not await self._newer(self._view.version, ends_ms):
                 break
         return await self._result(bucket, changes, table.properties(bucket), found is not None, ends_ms)
 
     async def _withheld(self, before: BucketTable, after: BucketTable) -> Failure | None:
-        """A failure if the change would move keys that may hold half a transaction since members lost their disks."""
+        """Return a failure if the change would move keys to other replicas while those keys may hold only part of a
+        transaction. That state arises when members lose their disks."""
         lost = await Wait(self._traces.lost_disks) if moves_any(before, after, UNUSED, None, 0) else None
         if lost is None or not lost.emptied:
             return None
@@ -165,7 +169,8 @@ class BucketChanges:
         return in_time and self._conflict(partial(_without_plan, bucket, changes)) is None
 
     async def _switch(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
-        """Make writes need a majority, then change `conflicts` if the bucket is still empty. Else return `refusal`."""
+        """Change `conflicts` without a plan: first make the bucket's writes need a majority, then change the mode.
+        Returns `refusal` if the bucket cannot be confirmed as empty between the two steps."""
         failure = await self._decisions.decided(partial(switch_begun, bucket=bucket))
         since = self._view.metadata.switching.get(bucket)
         if failure is not None or since is None:
@@ -231,7 +236,8 @@ class BucketChanges:
             await pause(self._ports, ASK_TIMEOUT_MS if self._view.version == version else ASK_INTERVAL_MS)
 
     def _needed(self, bucket: bytes, found: Survey) -> list[int]:
-        """The members that did not answer the survey, and without which `conflicts` cannot change."""
+        """The absent members that block a change of `conflicts`. An empty bucket for a new DynamoDB table needs none of
+        them."""
         is_new_table = _is_new_table(self._view.metadata, bucket)
         return [] if is_new_table and found.empty else found.absent
 
@@ -239,13 +245,14 @@ class BucketChanges:
         """The failure to report if absent members prevent a change of `conflicts`."""
         if self._converting_to(bucket, changes) is None or not self._needed(bucket, found):
             return None
-        # Even a bucket that looks empty may have a w=1 write, or an undecided proposal, on the absent member.
+        # Refuse even if the bucket looks empty: the absent member may hold a w=1 write or an undecided Paxos proposal.
         names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
         text = f"nothing was changed. Changing conflicts needs every member, and {', '.join(names)} did not answer"
         return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {way_out}", names)
 
     def _conflict(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Failure | None:
-        """The failure that `change` would cause on this node's metadata, if any."""
+        """Try `change` on this node's metadata without applying it. Returns the failure, or None if the change is
+        valid."""
         try:
             change(self._view.metadata)
         except CallerError as error:
@@ -309,7 +316,7 @@ def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
 
 
 def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:
-    """Describe the quorum before or after a change. Its regions are included if they differ from `other`'s."""
+    """Describe `quorum` by its n, r and w. Its regions are listed only if they differ from those of `other`."""
     found: dict[str, Any] = {"n": quorum.n, "r": quorum.r, "w": quorum.w}
     if quorum.regions != other.regions:
         found["regions"] = ",".join(name for place, name in enumerate(regions) if quorum.regions >> place & 1)
@@ -367,7 +374,8 @@ def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) 
     unknown = [region for region in after.region_names if region not in known]
     if unknown and after != before:
         raise CallerError(f"no region is called '{unknown[0]}'; there are: {', '.join(filter(None, known)) or 'none'}")
-    # Check only a new n. After `quorate force` fewer than n members may be left, and r and w must stay changeable.
+    # Check n only if it changes. A forced removal can leave fewer than n members, and the operator must still be able
+    # to change r and w.
     if after.n > members and after.n != before.n:
         advice = f"add nodes, or choose n={members}"
         raise CallerError(f"n={after.n} needs {after.n} nodes, and the cluster has {members}: {advice}")

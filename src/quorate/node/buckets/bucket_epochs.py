@@ -1,15 +1,16 @@
-"""Bucket epochs: the ring maps a bucket's name to an id, so one decision deletes or replaces all its keys.
+"""A *bucket epoch* is one generation of a bucket's contents. The ring maps each bucket's name to the id of its live
+epoch, so one ring change deletes or replaces all its keys.
 
-Records are stored under the name and the id (`base.keyspace.stored_bucket`). Every bucket begins in bucket epoch
-0, which is stored under the name alone. A new id is the version of the ring that introduces it, so none is used twice.
+Records are stored under the name and the id (`base.keyspace.stored_bucket`). Every bucket begins in bucket epoch 0,
+which is stored under the name alone. A new id is the version of the ring that introduces it, so none is used twice.
 
     live      clients read and write it
     staged    a load or a restore is writing to it
     previous  it was live before the last swap, and a rollback returns to it
     dropped   any other: no request reaches it, and each node removes its records in the background
 
-Buckets without an entry share one, so deleting or replacing all buckets costs the same for any number of them. The
-entry of a bucket that stays empty is removed in the end (`node.buckets.vacant_buckets`).
+An `Entry` holds a bucket's ids. Buckets without their own entry use a shared one, so deleting or replacing all buckets
+takes constant work. The entry of a bucket that stays empty is removed in the end (`node.buckets.vacant_buckets`).
 
 A range delete would not do: buckets share hash trees, and a node that was away would bring the records back.
 """
@@ -49,7 +50,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 class BucketEpochs(msgspec.Struct, frozen=True):
     """The epochs of all buckets. The table is immutable: its methods return a changed copy, or raise `CallerError`.
 
-    Their `version` is that of the ring which will hold the result. The name `ALL_BUCKETS` stands for every bucket.
+    The argument `version` is the version of the ring that will hold the changed table. The name `ALL_BUCKETS` stands
+    for every bucket.
     """
 
     shared: Entry = Entry()
@@ -73,7 +75,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return stored_bucket(name, self.buckets.get(name, self.shared).live)
 
     def read_as(self, bucket: bytes) -> bytes:
-        """The stored name to read for `bucket`: its own if that epoch is live or staged, and else the live one."""
+        """The stored name (bucket name plus epoch id) that a read should use. This is `bucket` itself if it names a
+        live or staged epoch, and otherwise the name of the live epoch."""
         return self.live(bucket_name(bucket)) if self.is_retired(bucket) else bucket
 
     def is_live(self, stored: bytes) -> bool:
@@ -85,9 +88,10 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return bucket_epoch_of(stored) not in (entry.live, entry.staged)
 
     def is_dropped(self, stored: bytes) -> bool:
-        """True if no request or rollback can reach a stored bucket any more.
+        """True if the epoch in this stored bucket name is dropped, so that its records may be removed.
 
-        An id above the entry's last change is not dropped: it comes from a forked ring that is about to be merged.
+        An id that is newer than the bucket's entry does not count as dropped. It comes from a conflicting ring, which
+        is about to be merged with this one.
         """
         entry, number = self.entry(bucket_name(stored)), bucket_epoch_of(stored)
         return number <= max(entry.changed, self.freed or 0) and number not in (
@@ -112,7 +116,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self._with(self.shared, {**self.buckets, **dict.fromkeys(names, empty)}, version)
 
     def flushed(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
-        """Like `deleted`, but for a client's flush: the staged and the previous epoch stay."""
+        """Give these buckets an empty live epoch, for a client's flush. Unlike `deleted`, this keeps their staged and
+        previous epochs."""
 
         def emptied(entry: Entry) -> Entry:
             return replace(entry, live=version, changed=version)
@@ -130,7 +135,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self._each(name, version, lambda entry: replace(entry, staged=None) if entry.staged == staged else entry)
 
     def swapped_in(self, name: bytes, staged: int, version: int) -> BucketEpochs:
-        """Make the staged epoch live. The live one becomes the previous."""
+        """Make the staged epoch live. The epoch that was live becomes the previous epoch."""
 
         def swap(entry: Entry) -> Entry:
             if entry.staged != staged:
@@ -163,7 +168,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self._each(name, version, lambda entry: replace(entry, previous=None))
 
     def merged(self, other: BucketEpochs, version: int) -> BucketEpochs:
-        """Merge the tables of two rings decided for the same version. For each bucket, the later change wins."""
+        """Merge this table with that of a conflicting ring of the same version. For each bucket, the later change
+        wins."""
 
         def later(name: bytes) -> Entry:
             return max(self.entry(name), other.entry(name), key=lambda entry: entry.changed)

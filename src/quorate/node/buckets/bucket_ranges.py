@@ -25,9 +25,10 @@ def first_bucket(engine: Engine, start: bytes, end: bytes) -> bytes:
 def live_records(
     engine: Engine, table: BucketEpochs, start: bytes, end: bytes, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Like `Engine.scan`, but yields only the first record of each deleted, replaced or staged bucket epoch.
+    """Scan records like `Engine.scan`, but skip through deleted, replaced or staged bucket contents (`bucket_epochs`).
 
-    The caller counts that record against its limits, and otherwise ignores it.
+    The first record of each skipped range is still yielded, so that the caller can count the seek against its work
+    limit. The caller must not use that record.
     """
     while start < end:
         for key, stored in engine.scan(Space.DATA, start, end, reverse):

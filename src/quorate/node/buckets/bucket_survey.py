@@ -29,22 +29,23 @@ class Survey(NamedTuple):
     absent: list[int]
     """Members that did not answer."""
     empty: bool | None
-    """True if the others hold no live value of the bucket. None if that is not known at the moment: hints are being
-    delivered, a replica is being filled, or the ring has just changed."""
+    """True if neither this node nor any member that answered holds a live value of the bucket. None if that is unknown
+    for now: hints are being delivered, a replica is bootstrapping, or the ring has just changed."""
 
 
 async def survey(
     ports: Ports, view: NodeView, peers: Peers, scanner: Scanner, hints: HintStore, bucket: bytes
 ) -> Survey:
-    """Ask all members about `bucket`; for `DEFAULTS`, about all buckets."""
+    """Ask all reachable members whether `bucket` is empty. `DEFAULTS` asks about all buckets."""
     asked = [member for member in view.other_numbers if peers.usable(member)]
     reports = await answers(peers, asked, lambda id: StatusRequest(id, TIMEOUT_MS), TIMEOUT_MS)
     absent = [member for member in view.other_numbers if member not in reports]
     table = view.bucket_epochs
     changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
     if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
-        return Survey(absent, False)  # Its previous, staged or recently dropped epochs may hold records.
-    # Hints before records: a hint that is delivered in between is then seen at least once.
+        # Not provably empty: a load in progress, or replaced or recently deleted contents, may hold records.
+        return Survey(absent, False)
+    # Check hints before records. A hint that is delivered between the two checks is then seen at least once.
     awaiting = peers.names(list(hints.by_replica))
     for reply in reports.values():
         awaiting += msgspec.json.decode(reply.report)["hints"]["homes"]

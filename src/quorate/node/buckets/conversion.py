@@ -1,8 +1,8 @@
 """Does one member's part of a *conversion*: a change of a bucket's `conflicts` (`node.buckets.conversion_rules`).
 
 A *walk* sends the member's hints and records of the bucket to all their replicas, and *settles* each record: rewrites
-it so that every mode reads the same value. A record that is equal on all replicas costs only its digest. Each step is
-repeated until it succeeds or the conversion ends. A restart begins the walk again.
+it so that every mode reads the same value. If all replicas already hold the same settled record, only its digest is
+sent. Each step is repeated until it succeeds or the conversion ends. A restart begins the walk again.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ COPIES_IN_FLIGHT_MAX: Final = 32
 
 
 class _PlanEnded(Exception):
-    """The plan that a walk belongs to is over, or the node has stopped."""
+    """Ends a walk, because its conversion is over or the node has stopped."""
 
 
 class Conversion:
@@ -65,14 +65,15 @@ class Conversion:
         self._bootstrap = node.bootstrap
         self._plan_bootstrap = plan_bootstrap
         self._rank: RingRank | None = None
-        """The ring that began the running conversion. A walk begun under any other ring stops."""
+        """Identifies the running conversion by the ring that began it. A walk stops when this value changes."""
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
         """Finishes the open transactions on a key. The node sets this to `Recovery.finish`."""
         self.late_attempts: LateAttempts
         """Checks whether a retried write was overwritten before it arrived. The node sets this."""
 
     def on_ring(self) -> None:
-        """Call this with each new ring. It begins a walk if the ring has a conversion that this node has not done."""
+        """Call this with each new ring. It begins a walk if the ring has a conversion that this node has not yet worked
+        on."""
         bucket, transition = self._view.converting, self._view.ring.transition
         if bucket is None or transition is None:
             self._rank = None
@@ -126,7 +127,8 @@ class Conversion:
         return is_storage_key(key, view.ring.partitions) and view.bucket_of(key).converting and not view.discards(key)
 
     async def _spread_hints(self, rank: RingRank, pace: Pace) -> None:
-        """Send the bucket's hints to all replicas. Normal handoff could arrive behind a replica's walk."""
+        """Send the bucket's hints to all replicas of their keys. Normal handoff is not enough: it could deliver a hint
+        to a replica whose walk has already passed that key."""
         hints = self._storage.hints
         while any(map(self._is_converted, hints.in_memory)):
             await self._wait_to_continue(rank, RETRY_MS)
@@ -147,7 +149,7 @@ class Conversion:
         return [copy for copy in chunk.copies if self._is_converted(copy.key) and _is_record(copy.body)]
 
     async def _unsettled(self, copies: list[Copy], rank: RingRank) -> list[Copy]:
-        """The copies that some replica does not hold exactly, or that have to be rewritten."""
+        """The `copies` that still need work: some replica lacks that exact record, or the record must be rewritten."""
         found = {copy.key: copy for copy in copies if self._must_change(copy)}
         shared: dict[int, list[Copy]] = {}
         for copy in copies:
@@ -171,7 +173,8 @@ class Conversion:
         return self._streamer.ask_holders([member], entries, self._view.version, TIMEOUT_MS)
 
     def _settled(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
-        """The settled form of `body`. None for a `conflicts=none` record, which must keep its Paxos ballot."""
+        """`body`, rewritten so that every mode of `conflicts` reads the same value. None if the record must stay as it
+        is: rewriting a `conflicts=none` record would drop its Paxos ballot."""
         bucket, record = self._view.bucket_of(key), decode_record(body)
         if bucket.serialised and len(record.siblings) < 2:
             return None
@@ -194,7 +197,8 @@ class Conversion:
         if trimmed is None or self._rank != rank:
             return False
         body = encode_record(trimmed)
-        if trimmed is not record and not await pages.fetched(0, key, body):  # Prepare a large merge in steps.
+        # `fetched` prepares the merge of a large collection in short steps, so the write below does not block the node.
+        if trimmed is not record and not await pages.fetched(0, key, body):
             return False
         return self._rank == rank and await self._write(key, body, version)
 
@@ -209,9 +213,10 @@ class Conversion:
                 await self._wait_to_continue(rank, RETRY_MS)
 
     async def _spread(self, copy: Copy, rank: RingRank) -> bool:
-        """Merge `copy` into all replicas, and settle the result. False if that has to be repeated.
+        """Merge `copy` into all replicas, and settle the merged record. False if the caller must try again.
 
-        The result is read after the merge, so of two members that spread one key, at least one sees both copies.
+        The record is read back after the merge. So if two members send different copies of one key concurrently, at
+        least one of them settles a record that includes both.
         """
         key, version, copy = copy.key, self._view.version, self._refreshed(copy)
         if self._view.bucket_of(key).serialised:
@@ -224,7 +229,8 @@ class Conversion:
             return False
         if self._is_settled(key, merged):
             return True
-        # A sibling that looks expired here may have a longer TTL on another replica.
+        # Merge all replicas' copies before rewriting: a sibling that looks expired here may have a longer TTL
+        # elsewhere.
         whole = await self._with_other_copies(key, merged, version)
         if whole is None or self._rank != rank:
             return False
@@ -237,7 +243,8 @@ class Conversion:
         )
 
     def _refreshed(self, copy: Copy) -> Copy:
-        """Reread a record whose elements are in separate pages, since its old pages may be gone. Hints keep theirs."""
+        """Reread the record if it is a large collection stored in separate pages: the pages that `copy` refers to may
+        have been freed since the scan. A hint keeps its pages, so it is returned unchanged."""
         if copy.hint is not None or not may_be_paged(copy.body):
             return copy
         try:
@@ -262,7 +269,8 @@ class Conversion:
             return None
 
     async def _without_transactions(self, copy: Copy, version: int) -> bytes | None:
-        """Finish the record's open transactions and return it, or None to retry. No new ones start in a conversion."""
+        """Finish the open transactions on a record, and return the resulting record. None means that the caller must
+        try again. No new transaction can start during a conversion."""
         body: bytes | None = copy.body
         if pending_in(copy.body) is not None:
             body = await self._read(copy.key, version)
@@ -282,7 +290,7 @@ class Conversion:
         return len(await self._streamer.send(others, key, body, bucket, version, timeout_ms)) == len(others)
 
     async def _read(self, key: bytes, version: int) -> bytes | None:
-        """The record of one replica; None if it cannot be read now."""
+        """Read the key's record from one replica, locally if possible. None if it cannot be read now."""
         all_replicas = self._view.placement_of(key).all_replicas
         if self._ports.number in all_replicas:
             try:
@@ -295,7 +303,8 @@ class Conversion:
 
 
 def _is_record(body: bytes) -> bool:
-    """False for bytes that cannot be decoded. The background scan and hinted handoff log those."""
+    """True if `body` can be decoded. Undecodable records are skipped here; `node.tombstones.sweep` and hinted handoff
+    log them."""
     try:
         decode_record(body)
     except msgspec.DecodeError:

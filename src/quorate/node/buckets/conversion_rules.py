@@ -1,14 +1,15 @@
 """The rules of a *conversion*, which changes `conflicts` of a bucket that holds data.
 
 Each key keeps the value that a plain read returned before: the latest live sibling. A tombstone or an expired value
-does not win over it, however late it is. Each mode resolves differing copies in its own way, so a plan makes all copies
-equal before the mode changes:
+does not win over it, however late it is. Each mode resolves differing copies in its own way, so a *plan* (a ring change
+in stages) makes all copies equal before the mode changes:
 
 1. READ_OLD. The bucket keeps its mode, but writes need a majority without fallbacks, or all replicas in a
-   `conflicts=none` bucket. Each member sends its records and hints to all their replicas (`node.buckets.conversion`).
+   `conflicts=none` bucket. In a *walk*, each member sends its records and hints to all their replicas
+   (`node.buckets.conversion`).
 2. READ_NEW, once every member has finished. The bucket has its new mode.
 
-This is enough because a node refuses writes from an older ring. Its walk therefore sees every copy from before the
+This is enough because a node refuses writes from an older ring. A node's walk therefore sees every copy from before the
 plan, and all replicas end up with their merge. With `conflicts=none` that is the highest ballot, which includes every
 decided write. A write during the plan is on a majority, where the first proposer finds it, or has replaced all
 undecided proposals on all replicas. Records lose their ballots before a bucket returns to `conflicts=none`.
@@ -17,11 +18,12 @@ Four cases need more care:
 
 - A delete with a context can miss a value that the walk has passed, and its tombstone would win in the new mode. So it
   is backdated to just after what its context covers. Its `expiry_ms` holds the real time, from which `grace` counts.
-- A retried put can have several attempts. All stay, with the TTL that readers see, because the second round of one may
-  remove the others. If a late attempt would beat the latest value, that value gets a later time. A second round during
-  the plan is therefore always a new event.
-- Elements can have expired through the TTL of a concurrent string, and would return if that string lost. So it beats a
-  tombstone. If it loses to another string, the walk or the restore removes those elements.
+- A retried put can have several attempts. Each is a sibling. All stay, with the TTL that readers see, because the
+  second round of one attempt may remove the others. If a late attempt would beat the latest value, that value gets a
+  later time. A second round during the plan is therefore always a new event.
+- A record can hold *strings* (plain values, as siblings) and *elements* (of a collection or counter), which share one
+  TTL. Elements that expired through a concurrent string's TTL would return if that string were dropped. So the string
+  beats a tombstone. If it loses to another string, the walk or the restore removes those elements.
 - A concurrent string can also extend the TTL of elements. Their `Expiry` entries and the latest string then get the
   key's TTL without a new event, since the longer form of an entry wins a merge. An entry that must become shorter gets
   a time one tick later.
@@ -51,7 +53,7 @@ from quorate.storage.element_types import Element, Expiry
 
 
 def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
-    """Rewrite a record of a bucket with this mode, so that every mode shows the same latest value.
+    """Rewrite `record`, whose bucket has the mode `conflicts`, so that every mode reads the same latest value from it.
 
     Returns `record` itself if nothing has to change. Live siblings stay, because the conversion can still be aborted.
     """
@@ -74,7 +76,8 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
     dropped: list[Sibling] = []
     latest: list[Sibling] = []
     for one, shown in zip(record.siblings, representatives(record.siblings), strict=True):
-        if one.time < found.since:  # Keep an expired string: it may be what marks older elements as expired.
+        # Keep this expired sibling: its TTL may be the only evidence that older collection elements have expired.
+        if one.time < found.since:
             kept.append(one)
         elif shown.dot in dots and (one is shown or (shows_string and 0 < one.operation == shown.operation)):
             attempt = replace(one, kind=shown.kind, expiry_ms=shown.expiry_ms)
@@ -88,7 +91,7 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
 
 
 def _with_one_ttl(record: Record, now_ms: int) -> Record:
-    """Rewrite `record` so that its elements keep their TTL when all strings but the latest are dropped."""
+    """Rewrite `record` so that its collection elements keep their TTL when only the latest sibling remains."""
     if not record.siblings or not has_names(record.elements) or not has_key_epochs(record.elements):
         return record
     found = key_epoch_of(record, now_ms)
@@ -116,7 +119,8 @@ def _ends_before(expiry_ms: int, found: KeyEpoch) -> bool:
 
 
 def _present_expiry(element: Element, found: KeyEpoch) -> Expiry | None:
-    """The `Expiry` in `element`, if it applies to the key's current lifetime (`node.expiry.key_epochs`)."""
+    """The TTL entry (`Expiry`) that `element` holds. None if it holds none, or one from before the key last expired
+    (`node.expiry.key_epochs`)."""
     expiry = element.value
     return expiry if isinstance(expiry, Expiry) and element.time >= found.since and not is_boundary(element) else None
 
@@ -137,17 +141,20 @@ def _exact_expiry(element: Element, found: KeyEpoch) -> Element:
 
 
 def _prolonged_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Sibling:
-    """Give `one` the key's TTL if it is `latest` or a retry of the same write. A later EXPIRE still wins over it."""
+    """Return the sibling `one` with the key's TTL if it is `latest`, or another attempt of the same put. Other siblings
+    are returned unchanged. A later EXPIRE still overrides this TTL."""
     if one.dot != latest.dot and not 0 < one.operation == latest.operation:
         return one
     return replace(one, expiry_ms=found.expiry_ms) if found.own else with_bucket_expiry(one, found.expiry_ms)
 
 
 def without_revived_elements(record: Record, now_ms: int) -> Record:
-    """Remove from a `settled` record the expired elements that would return if only its winning sibling stayed.
+    """Remove the expired collection elements that would reappear if last-write-wins dropped the record's other
+    siblings.
 
-    `record` must be the merge of all replicas, because another may know a longer TTL. A tree of paged members is
-    removed only if all of them have expired; see `revived_members_before`.
+    `record` must be the result of `settled`. It must also be the merge of all replicas, because any replica may know a
+    longer TTL. A large collection in separate pages is removed here only if all its members have expired;
+    `revived_members_before` handles the rest.
     """
     if len(record.siblings) < 2 or not has_names(record.elements):
         return record
@@ -158,7 +165,8 @@ def without_revived_elements(record: Record, now_ms: int) -> Record:
 
 
 def revived_members_before(record: Record, now_ms: int) -> int:
-    """The HLC time before which a large collection's members must be removed, or they would reappear. 0 if none."""
+    """A cut-off HLC time for a large collection, or 0 if none is needed. Older members have expired, but would reappear
+    if last-write-wins dropped the record's other siblings, so the caller must remove them."""
     if len(record.siblings) < 2 or not is_paged(record):
         return 0
     since = hidden_before(record, now_ms)
@@ -166,12 +174,14 @@ def revived_members_before(record: Record, now_ms: int) -> int:
 
 
 def revives_elements(record: Record, now_ms: int) -> bool:
-    """True if expired elements of a `settled` record would return if only its winning sibling stayed."""
+    """True if expired collection elements would reappear once last-write-wins drops the record's other siblings.
+    `record` must be the result of `settled`."""
     return without_revived_elements(record, now_ms) is not record or revived_members_before(record, now_ms) > 0
 
 
 def _without_tombstones(record: Record) -> Record:
-    """Drop the tombstones of a record without a live string, if one of them would win over an expired string."""
+    """Drop the record's tombstones if one of them would win last-write-wins over its expired values. An expired value
+    must stay, because its TTL also keeps the record's collection elements expired."""
     shown = representatives(record.siblings)
     strings = [one for one, other in zip(record.siblings, shown, strict=True) if other.kind != TOMBSTONE]
     strings = [one for one in strings if one.kind != TOMBSTONE]
@@ -184,10 +194,11 @@ def _without_tombstones(record: Record) -> Record:
 
 
 def _inheriting(heir: Sibling, dropped: list[Sibling], live: list[Sibling]) -> Sibling:
-    """Add the operation ids of `dropped` siblings to `heir`, so that a late retry of those writes is still recognised.
+    """Copy the operation ids of the `dropped` siblings to the surviving sibling `heir`, so that a late retry of a
+    dropped write is still recognised.
 
-    The ids of `live` siblings are left out. The heir's own ids stay in front, so that this form of it wins a merge with
-    the earlier one.
+    The ids of `live` siblings are not copied. New ids go after those that `heir` already has, so that the result wins a
+    merge with an older copy of `heir`.
     """
     standing = {0, *[one.operation for one in live]}
     operations = [one for sibling in dropped for one in (*sibling.ends, sibling.operation) if one not in standing]

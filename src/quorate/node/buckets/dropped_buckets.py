@@ -4,8 +4,9 @@ They need no tombstones, because no request reaches them again. They are removed
 exact. A pass runs after each deletion or replacement, and periodically for records that arrived late. Writes that this
 node accepted while it was cut off are first copied to the live bucket (`late_writes`).
 
-A dropped `conflicts=none` record may hold the only commit record of a transaction that still has intents in other
-buckets. So each node first finishes those transactions, and such records are removed when every member has done so.
+A dropped `conflicts=none` record may be the only evidence that a transaction has committed, while its provisional
+writes (*intents*) still wait in other buckets. So each node first finishes those transactions, and such records are
+removed when every member has done so.
 """
 
 from __future__ import annotations
@@ -32,11 +33,13 @@ log = logging.getLogger(__name__)
 RETRY_MS: Final = 1_000
 PASS_INTERVAL_MS: Final = 600_000
 LATE_RECORDS_MS: Final = 15_000
-"""The delay of the second pass after a change. Requests that were in flight may still have stored records."""
+"""How long after the first pass a second one follows a deletion. It removes records that were still in flight during
+the first."""
 
 
 class DroppedBuckets:
-    """Removes dropped records, and reports up to which ring version this node has finished their transactions."""
+    """Removes the records of deleted or replaced buckets. Also answers `DroppedAsk`, by which members learn that all of
+    them have finished the transactions in those buckets."""
 
     def __init__(self, node: NodeContext, recovery: Recovery, lone_writes: LoneWrites) -> None:
         self._ports = node.ports
@@ -48,15 +51,17 @@ class DroppedBuckets:
         self._recovery = recovery
         self._late_writes = LateWrites(node, lone_writes)
         self._finished = 0
-        """This node has finished the transactions in all epochs that were dropped up to this ring version."""
+        """A ring version. This node has finished the transactions in all buckets that were deleted or replaced up to
+        that version."""
         self._passed = (0, 0)
-        """The values of `BucketEpochs.changed` and `drained_version` in the last complete pass."""
+        """(`BucketEpochs.changed`, `drained_version`) as of the last complete pass. A new pass begins when either
+        changes."""
         self._due_ms = 0.0
         self._running = False
         self._peers.dispatch.register({DroppedAsk: self._on_ask, DroppedReply: self._peers.dispatch.on_reply})
 
     def on_ring(self) -> None:
-        """Call at the start, and with each ring. Passes begin once the cluster has bucket epochs."""
+        """Call this at startup and with each new ring. Passes begin once any bucket has been deleted or replaced."""
         self._late_writes.on_ring()
         if self._view.has_bucket_epochs and not self._running:
             self._running = True
@@ -100,7 +105,7 @@ class DroppedBuckets:
                 self._view.drained_version = max(self._view.drained_version, finished)
 
     async def _pass(self) -> bool:
-        """Clear each range of a dropped bucket epoch. False if one has to stay for now."""
+        """Remove the records of all deleted or replaced buckets. False if the pass must be repeated."""
         complete = True
         async for prefix in self._streamer.buckets():
             if self._view.bucket_epochs.is_dropped(prefix[3:]):
@@ -108,7 +113,8 @@ class DroppedBuckets:
         return complete
 
     async def _clear(self, prefix: bytes) -> bool:
-        """Remove the records under `prefix`, or finish their transactions first. False if it has to be tried again."""
+        """Remove the records under `prefix`. If transactions may still need them, finish those transactions instead,
+        and leave the records for a later pass. False if the caller must try again."""
         complete = True
         async for chunk in self._streamer.records([range_of(prefix)]):
             if chunk.count and self._storage.lone_spans.holds(prefix):
@@ -136,5 +142,7 @@ class DroppedBuckets:
         try:
             pending = pending_in(copy.body)
         except msgspec.DecodeError:
-            return True  # If it held a commit record that matters, another replica has that too.
+            # Skip the undecodable record. If it decides a transaction, another replica has a copy and finishes that
+            # transaction.
+            return True
         return pending is None or await self._recovery.resolve_intents_of(copy.key, pending.commit_records)

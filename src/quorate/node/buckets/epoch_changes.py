@@ -1,4 +1,5 @@
-"""Deletes, loads and rolls back whole buckets, each by one decision that changes their epoch (`bucket_epochs`).
+"""Deletes, loads and rolls back whole buckets. Each operation is one ring change, which gives the bucket another
+*epoch*: a generation of its contents (`bucket_epochs`).
 
 The reply comes when all reachable members use the new ring. An absent member may accept writes to the old contents
 until it reconnects. So a client's flush needs all members, and an operator's change is refused unless the absent
@@ -46,7 +47,8 @@ ADOPTED_WITHIN_MS: Final = 3_000
 
 Reply = Callable[[Admin | Failure], None]
 Change = Callable[[ClusterMetadata, int], BucketEpochs]
-"""Computes the new table from the present metadata and the next ring version. May raise `CallerError`."""
+"""A function that computes the new bucket epochs from the current metadata and the next ring version. May raise
+`CallerError`."""
 
 
 class BucketEpochChanges:
@@ -143,7 +145,7 @@ class BucketEpochChanges:
         return None
 
     async def _region_behind(self) -> Failure | None:
-        """A failure while any member has hints to deliver to another region."""
+        """Return a failure if any member still has hints for another region, which would then lack part of the load."""
         view, peers = self._view, self._peers
         members = [*filter(peers.usable, view.other_numbers)]
         reports = await answers(peers, members, lambda number: StatusRequest(number, ASK_TIMEOUT_MS), ASK_TIMEOUT_MS)
@@ -194,7 +196,8 @@ class BucketEpochChanges:
         return Admin({**document, "unreached": self._peers.names(away)})
 
     async def _behind(self, version: int, away: list[int]) -> list[int]:
-        """Wait until all members except those `away` use ring `version`. Returns those that do not in time."""
+        """Wait until every member that is not in `away` uses ring `version`. Returns the members that are still behind
+        at the deadline."""
         ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
         behind = [member for member in self._view.other_numbers if member not in away]
         while True:
@@ -206,10 +209,11 @@ class BucketEpochChanges:
 
 
 def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
-    """Yield each group of members that can acknowledge a write to these buckets, and how many of them must.
+    """Yield (members, acknowledgements needed) for each group of members that could accept a write to these buckets.
 
-    The bucket's w does not matter, because a request may ask for less. A single member does not count if its region has
-    others: on reconnecting, it copies its own writes to the new contents.
+    The bucket's w is ignored, because a request may ask for a lower one. Outside `conflicts=none`, a region with
+    several members counts as needing two: a single cut-off member loses no writes, because it copies them to the
+    bucket's new contents when it reconnects.
     """
     names = [DEFAULTS, *view.named()] if ALL_BUCKETS in buckets else buckets
     kinds: dict[object, BucketView] = {(one.scheme, one.serialised): one for one in map(view.bucket, names)}
@@ -218,7 +222,7 @@ def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[S
             sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.read_replicas,)])
             yield from [(side, majority(len(side))) for side in sides]
             continue
-        # Any member of a region can be a fallback there.
+        # Count all members of each region, not only the replicas: any of them can acknowledge a write as a fallback.
         regions = [view.region_of.get(member) for one in bucket.placements for member in one.all_replicas]
         for region in dict.fromkeys(regions):
             members = [member for member in view.names if view.region_of.get(member) == region]
@@ -226,7 +230,8 @@ def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[S
 
 
 def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDisks) -> BucketEpochs:
-    """Return `table`. Raises `CallerError` if it restores keys that `lost` disks left with half a transaction."""
+    """Return `table`, the result of a rollback. Raises `CallerError` if the rollback would bring back keys that may
+    hold only part of a transaction, because members have lost their disks."""
     if lost.emptied:
         after = lost.exposure(replace(present, used_bucket_epochs=table))
         if not set(after.buckets) <= set(lost.exposure(present).buckets):
@@ -235,7 +240,8 @@ def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDis
 
 
 def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
-    """The read-only buckets, which survive a deletion of all buckets. Raises `CallerError` if `buckets` names one."""
+    """The read-only buckets, which survive a deletion of all buckets. Raises `CallerError` if one of them is named in
+    `buckets`."""
     read_only = [name for name, settings in present.buckets.buckets.items() if settings.read_only]
     if named := [name for name in read_only if name in buckets]:
         raise CallerError(is_read_only(named[0]))

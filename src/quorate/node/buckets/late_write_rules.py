@@ -1,17 +1,19 @@
-"""The rules for *late writes*, which a cut-off member acknowledges in a bucket epoch that the others have retired.
+"""The rules for *late writes*: writes that a cut-off member acknowledges after the others have deleted or replaced the
+bucket. They land in an outdated *epoch*, or generation, of the bucket (`bucket_epochs`).
 
 A single node must accept a write with w=1, and the others cannot tell it from a node that is down. So a bucket may be
 deleted or replaced while one member of a region is away, and that member rescues its own late writes:
 
 1. A write with w=1 checks for *contact*: a recent answer from another member of the region. The command that changes
    the bucket replies only after older contacts have run out, so a write with contact began before that reply.
-2. A write without contact is *lone*. It is stored with a `LoneSpan`, and under a new actor, so that counter shards and
-   HyperLogLogs hold only lone additions (`node.buckets.lone_spans`).
-3. On its next contact, the member copies its lone writes from retired epochs into the live ones
+2. A write without contact is *lone*. The member records the period of such writes (a *span*), and makes them under a
+   new actor id, so that counter shards and HyperLogLogs hold only lone additions (`node.buckets.lone_spans`).
+3. On its next contact, the member copies its lone writes from outdated epochs into the live ones
    (`node.buckets.late_writes`). They count as concurrent with the values there.
 
-It leaves out a span that provably ended before the change. The proof compares two durations, each measured on one
-machine, so clocks need not agree. Without proof the writes stay, as they would after a DEL that could not see them.
+The member does not copy the writes of a span that provably ended before the bucket changed. The proof compares two
+durations, each measured on one machine, so clocks need not agree. Without proof the writes stay, as they would after a
+DEL that could not see them.
 
 Two absent members could acknowledge writes together, so the command is then refused (`could_acknowledge`).
 """
@@ -37,7 +39,8 @@ from quorate.storage.element_types import Elements
 CONTACT_MS: Final = 700
 """How long an answer from another member counts as contact, measured from the request."""
 REPLY_DELAY_MS: Final = 800
-"""How long a command that replaces a bucket delays its reply if a member is away."""
+"""How long a command that deletes or replaces a bucket delays its reply if a member is away. This exceeds `CONTACT_MS`,
+so the absent member's contact has run out by the reply."""
 SPAN_MS: Final = 200
 SPANS_MAX: Final = 64
 _DRIFT: Final = 0.001
@@ -45,21 +48,25 @@ _DRIFT: Final = 0.001
 
 
 class LoneSpan(msgspec.Struct, frozen=True, array_like=True):
-    """A period in which this member began lone writes."""
+    """A period in which this member accepted writes without contact to any other member of its region."""
 
     first_actor: int
     first_time: int
-    """The lone writes of this period have at least this HLC time, and at least `first_actor` as their actor."""
+    """Identifies the span's writes: their HLC time is at least `first_time`, and their actor id at least
+    `first_actor`."""
     ring_version: int
     staged: list[int]
-    """The ids of the bucket epochs that were being loaded then. A load's records must not be copied to a live one."""
+    """The ids of the bucket epochs that a bulk load was filling during the span. Their records belong to the load, and
+    must not be copied into a live bucket."""
     ends_monotonic_ms: float
     ends_wall_ms: int
 
     def is_before(self, change_age_ms: float, monotonic_ms: float, wall_ms: int) -> bool:
-        """True if the span ended before the reply to a change that is at most `change_age_ms` old.
+        """True if this span ended before the command that deleted or replaced the bucket replied. The bucket changed at
+        most `change_age_ms` ago.
 
-        Both clocks must show this, because the wall clock can jump and the monotonic one restarts on a reboot.
+        The wall clock and the monotonic clock must both agree, because the first can jump and the second restarts on a
+        reboot.
         """
         age_ms = min(monotonic_ms - self.ends_monotonic_ms, wall_ms - self.ends_wall_ms)
         return age_ms > change_age_ms * (1 + _DRIFT) - REPLY_DELAY_MS / 2
@@ -77,7 +84,7 @@ def joined(spans: Sequence[LoneSpan]) -> LoneSpan:
 
 
 def thinned(spans: list[LoneSpan]) -> list[LoneSpan]:
-    """Keep the number of spans within `SPANS_MAX`, by joining the two neighbours that are shortest together."""
+    """If there are more than `SPANS_MAX` spans, join the two adjacent ones that cover the shortest time."""
     if len(spans) <= SPANS_MAX:
         return spans
     at = min(range(1, len(spans) - 1), key=lambda at: abs(spans[at + 1].ends_wall_ms - spans[at - 1].ends_wall_ms))
@@ -85,14 +92,16 @@ def thinned(spans: list[LoneSpan]) -> list[LoneSpan]:
 
 
 def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[int], int]]) -> bool:
-    """True if the members `away` could acknowledge a write alone. `groups` are (members, acknowledgements needed)."""
+    """True if the members in `away` could acknowledge a write without any other member. Each of `groups` is (members,
+    acknowledgements needed)."""
     return any(sum(member in away for member in members) >= needed for members, needed in groups)
 
 
 def written_in(span: LoneSpan, pages: PageSet, record: Record, bucket_epoch: int) -> Record | None:
-    """The part of `record` that this member wrote from the beginning of `span` on, or None. Raises `PagesMissing`.
+    """The part of `record` that this member has written since `span` began, or None. Raises `PagesMissing`.
 
-    The events get new actors. Their own would cover earlier events, which a restore may have made live again.
+    The result uses new actor ids. With the original ids, its vector clock would overwrite this member's earlier writes,
+    which a restore may have put back into the live bucket.
     """
     actors: dict[Actor, Actor] = {
         actor: memberless_actor(xxh3_64_intdigest(b"%d %d" % (actor, bucket_epoch)))
@@ -117,7 +126,8 @@ def written_in(span: LoneSpan, pages: PageSet, record: Record, bucket_epoch: int
 
 
 def _elements_since(pages: PageSet, record: Record, time: int) -> Elements:
-    """The record's elements from `time` on, and possibly older ones. Increments that were reset are subtracted."""
+    """The collection elements of `record` that were written at or after `time`, and possibly some older ones. Counter
+    resets are already subtracted."""
     elements = record.elements
     if layout.is_paged(record):
         others, trees = layout.split(pages, elements, 0)

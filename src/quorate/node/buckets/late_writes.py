@@ -1,7 +1,8 @@
 """Copies *late writes*, which this node accepted while it had missed a bucket's deletion, into the live bucket.
 
-`late_write_rules` has the rules. The hints usually hold all late writes. The records are read too, in case a crash came
-before a hint was stored. Both stay until the copy ends (`LoneSpans.holds`). Copying a write twice changes nothing.
+`late_write_rules` has the rules. An *epoch* is one generation of a bucket's contents (`bucket_epochs`). This node's
+hints usually hold all late writes. Its records are read too, in case it crashed before it stored a hint. Neither is
+removed until the copying ends (`LoneSpans.holds`). Copying a write twice changes nothing.
 """
 
 from __future__ import annotations
@@ -51,9 +52,11 @@ class LateWrites:
         self._view = node.view
         self._spans = node.storage.lone_spans
         self._table: BucketEpochs | None = None
-        """The previous ring's bucket epochs. None until the node serves, since it may be catching up on old rings."""
+        """The bucket epochs of the previous ring, kept to detect which buckets a new ring replaces. None until the node
+        serves, because a node that is catching up sees changes long after they happened."""
         self._live_since_ms: dict[bytes, float | None] = {}
-        """Bucket → when this node saw it replaced, or None if before this process. `ALL_BUCKETS` is the default."""
+        """Maps a bucket to the monotonic time at which this process saw it deleted or replaced, or to None if that time
+        is unknown. The entry `ALL_BUCKETS` applies to buckets that are not listed."""
         self._started = False
         self._running = False
         lone_writes.on_lone_write = self._wake
@@ -159,7 +162,8 @@ class _Rescue:
                         self._copy(copy, span)
 
     async def _late_span(self, stored: bytes) -> LoneSpan | None:
-        """The period in which this node may have made late writes to this bucket epoch, or None."""
+        """The period in which this node may have made late writes to `stored`, a bucket name with its epoch. None if it
+        made none."""
         if not self._table.is_retired(stored) or self._node.view.bucket(stored).serialised:
             return None
         if stored not in self._late:
@@ -175,7 +179,8 @@ class _Rescue:
         return self._late[stored]
 
     async def _age_of_change(self, name: bytes) -> float | None:
-        """An upper bound for the time since the bucket got its live epoch, or None if no member knows."""
+        """The longest time, in milliseconds, that can have passed since the bucket was deleted or replaced. None if no
+        member that answers knows."""
         node, clock = self._node, self._ports.clock
         asked_ms, members = clock.monotonic_ms(), self._lone_writes.to_ask()
         found = await answers(node.peers, members, partial(ContactAsk, bucket=name), ASK_TIMEOUT_MS)
@@ -193,7 +198,8 @@ class _Rescue:
         return max(ages_ms) + clock.monotonic_ms() - asked_ms if ages_ms else None
 
     def _copy(self, copy: Copy, span: LoneSpan) -> None:
-        """Store the late writes of a record here, and as hints for the other replicas."""
+        """Copy the late writes in one record to the live bucket: into the local store if this node is a replica, and as
+        hints for the other replicas."""
         storage, (partition, stored, own_key) = self._storage, split_storage_key(copy.key)
         try:
             late = written_in(span, storage.pages.of(copy.key), decode_record(copy.body), bucket_epoch_of(stored))
@@ -214,6 +220,7 @@ class _Rescue:
                 if replica != self._ports.number:
                     storage.hints.keep(replica, live_key, body, bucket.flags, 0)
         except Overloaded:
-            if not placement.stores:  # If this node is a replica, anti-entropy delivers the write.
+            # On a replica, losing the hint is harmless: the write is stored here, and anti-entropy will spread it.
+            if not placement.stores:
                 raise
         self._ports.count("late_writes_kept")

@@ -5,8 +5,8 @@ is *retired* (deleted or replaced) during the request, a read restarts in the li
 nothing yet. A write that may have been stored ends as unknown: repeating it could bring back a deleted value. A write
 to a DynamoDB table never restarts: it would put an item of the deleted table into the next one of that name.
 
-The steps of a transaction stay in their epoch, so that an intent always finds the key that decides it. A write waits
-while its bucket is *closed*, that is, while its entry is being removed from the ring (`vacant_buckets`).
+The steps of a transaction stay in the epoch where it began, so that its provisional writes can always find its outcome.
+A write waits while its bucket is *closed*, that is, while its entry is being removed from the ring (`vacant_buckets`).
 
 The coordinator calls this only for a read-only bucket, or in a cluster that has deleted or replaced a bucket.
 """
@@ -36,7 +36,8 @@ Reply = Callable[[Any], None]
 
 RETIRED: Final = Code.BUCKET_REPLACED.value
 RING_DELAY_MS: Final = 50
-"""How long a write waits for a newer ring after another node has refused it as retired."""
+"""How long a write waits for this node to get a newer ring, after another node has reported the bucket as deleted or
+replaced."""
 CLOSED_WAIT_MS: Final = 2_000
 
 
@@ -46,13 +47,15 @@ def is_refusal(result: object) -> bool:
 
 
 def _needs_live(request: GetRequest | PutRequest) -> bool:
-    """False for the steps that finish a transaction."""
+    """True if the request may run only in a live bucket epoch. Steps that finish a transaction may also run in a
+    retired one."""
     step = request.step if isinstance(request, PutRequest) else None
     return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, RESERVE)
 
 
 def _begins_a_write(put: PutRequest) -> bool:
-    """False for steps that only finish an earlier write, and for a probe whose condition can never hold."""
+    """True if `put` starts a new write. False if it only finishes an earlier write, or has a condition that can never
+    hold and so cannot change anything."""
     if put.origin_node is not None and not takes_data(put.changes):
         return False
     if put.step is not None and not is_ordinary(put.step):
@@ -73,7 +76,8 @@ class LiveBuckets:
         return request if stored is request.bucket else replace(request, bucket=stored)
 
     def of_put(self, request: PutRequest, reply: Reply, remaining_ms: int) -> tuple[PutRequest, Reply] | None:
-        """The put to coordinate, and its callback. None if the put has been refused, or will start again later."""
+        """Direct a put to its bucket's live epoch, and return the put and the callback to use. None if the put has been
+        refused, or will start again later."""
         table = self._view.bucket_epochs
         if not _needs_live(request):
             return request, reply
@@ -94,7 +98,8 @@ class LiveBuckets:
         return self._with_own_context(live), reply
 
     def _when_open(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
-        """Start the write again with the next ring. Only a client's own request waits, and not for long."""
+        """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_WAIT_MS`. Forwarded writes
+        and steps of transactions fail immediately instead."""
         node, waits = self._node, True
 
         def end(is_newer: bool) -> None:
@@ -109,7 +114,9 @@ class LiveBuckets:
         if remaining_ms or request.delivery is not None or not is_ordinary(request.step):
             end(False)
         elif request.bucket.startswith(BUCKET_PREFIX):
-            end(False)  # A deleted table's bucket may lose `conflicts=none`.
+            # Do not wait on a DynamoDB table: the next ring may reset the deleted table's `conflicts=none`, which its
+            # writes need.
+            end(False)
         else:
             node.rings.when_newer(self._view.version, partial(end, True))
             node.ports.scheduler.call_later(CLOSED_WAIT_MS, partial(end, False))
@@ -120,13 +127,16 @@ class LiveBuckets:
         return table.is_retired(stored) or table.is_closed(stored)
 
     def read_only_refusal(self, stored: bytes, put: PutRequest | None) -> Failure | None:
-        """The failure for a new write to a read-only bucket. None for a load, a read, or a step that ends a write."""
+        """For a read-only bucket: the failure to return if the request starts a new write. None for a read, a bulk
+        load, or a step that finishes an earlier write."""
         if (put is None or _begins_a_write(put)) and self._view.bucket_epochs.is_live(stored):
             return Failure("caller", is_read_only(bucket_name(stored)))
         return None
 
     def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
-        """True if the caller must fail these requests with `RETIRED`. Those that did nothing then start again."""
+        """True if the bucket of `key` was deleted or replaced, so the caller must fail the `waiting` requests with
+        `RETIRED`. Their callbacks are wrapped here, so that a request that has had no effect restarts in the live
+        epoch."""
         if not self._view.bucket_epochs.is_retired(split_storage_key(key)[1]):
             return False
         ended = [one for one in waiting if _needs_live(one.request)]
@@ -156,7 +166,8 @@ class LiveBuckets:
             reply(result)
 
     def _with_own_context(self, request: PutRequest) -> PutRequest:
-        """Empty a context that was read in another epoch of the bucket. It must match no version in this one."""
+        """If the put's context was read before the bucket was deleted or replaced, swap it for one that matches no
+        version. The old vector clock says nothing about the bucket's new contents."""
         seen = request.context
         if seen is None or not seen.key_hash:
             return request

@@ -1,6 +1,8 @@
-"""Records *spans*: periods of *lone writes*, made without contact to another member (`late_write_rules`).
+"""Records *spans*: the periods in which this node accepted *lone writes*, made without contact to another member.
 
-A span reaches the disk no later than its first write, so no crash separates the two.
+The bucket may have been deleted or replaced in such a period, and the writes must then be copied to its new contents
+(`late_write_rules`). A span reaches the disk no later than its first write, so a crash cannot keep a write and lose its
+span.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ from quorate.storage.documents import load_whole, sealed
 
 SPANS_KEY: Final = b"lone spans"
 NEW_ACTORS_MAX: Final = 8
-"""The most spans that get their own actor id. Each new actor lengthens the vector clocks of the keys it writes."""
+"""Only this many spans get a new actor id; later ones reuse the last. Each actor lengthens the vector clocks of the
+keys that it writes."""
 
 
 class LoneSpans:
@@ -42,7 +45,8 @@ class LoneSpans:
         return self.exist and self._view.is_retired(key)
 
     def note(self) -> None:
-        """Call this before each lone write. Raises `Overloaded` if no new actor is available."""
+        """Call this before each lone write. It begins a new span unless one is open. Raises `Overloaded` if no new
+        actor id is available."""
         now_ms, wall_ms = self._clock.monotonic_ms(), self._clock.wall_ms()
         if now_ms < self._open_until_ms:
             return
@@ -64,7 +68,8 @@ class LoneSpans:
         """Return all spans, so that their writes can be copied. They stay on disk until `forget_taken`."""
         self._storage.first_actor = 0
         self.end_span()
-        if self._taken and self._spans:  # An earlier attempt has failed.
+        # An earlier attempt to copy has failed. Join its last span with the new ones, so that the list stays short.
+        if self._taken and self._spans:
             self._spans = [joined([self._taken.pop(), *self._spans])]
         self._taken, self._spans = self._taken + self._spans, []
         return self._taken

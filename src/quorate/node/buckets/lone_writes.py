@@ -47,7 +47,7 @@ class LoneWrites:
         self._spans = node.storage.lone_spans
         self._contact_until_ms = self._renew_ms = self._ask_ms = float("-inf")
         self._is_alone = False
-        """True if no member has answered in time since the last contact."""
+        """True if this node has given up waiting for an answer. Writes then run without delay until contact returns."""
         self._waiting: list[_Waiting] = []
         self.on_lone_write: Callable[[], None] = lambda: None
 
@@ -70,14 +70,17 @@ class LoneWrites:
         members = self.to_ask()
         if members:
             self._ask_ms = now_ms + ASK_INTERVAL_MS
-        elif not self.neighbours():  # No bucket is replaced while the only member of a region is away.
+        # This node is its region's only member. It needs no contact, because no bucket is deleted or replaced while it
+        # is away.
+        elif not self.neighbours():
             self._on_contact(now_ms)
         for member in members:
             asked = answer(self._node.peers, member, partial(ContactAsk, bucket=ALL_BUCKETS), CONTACT_MS)
             asked.start(partial(self._on_answer, member, now_ms))
 
     def delays(self, request: PutRequest, reply: Reply, is_forwarded: bool, caught_up: bool, timeout_ms: int) -> bool:
-        """True if the caller must not run the write now, because it will start again later or has been refused."""
+        """Check contact before a w=1 write. True if the caller must not run the write: it has been queued until a
+        member answers, or refused."""
         now_ms = self._clock.monotonic_ms()
         if now_ms < self._renew_ms:
             return False

@@ -18,7 +18,8 @@ from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX
 class DroppedReply(PeerMessage, frozen=True, tag=111):
     id: Count
     finished: Count
-    """The member has finished the transactions in all bucket epochs that were dropped up to this ring version."""
+    """A ring version. The sender has finished the transactions in all buckets that were deleted or replaced up to that
+    version."""
 
 
 class DroppedAsk(PeerMessage, frozen=True, tag=110):
@@ -35,7 +36,8 @@ class VacantReply(PeerMessage, frozen=True, tag=119):
 
 
 class VacantAsk(PeerMessage, frozen=True, tag=118):
-    """Asks a member which of `buckets` it holds no data of. It lists none if its ring is older than `ring_version`."""
+    """Asks a member which of `buckets` are empty in its store. A member whose ring is older than `ring_version` reports
+    none as empty."""
 
     id: Count
     ring_version: Count
@@ -49,7 +51,7 @@ class ContactReply(PeerMessage, frozen=True, tag=121):
     changed: Count
     """The ring version in which the sender last saw a bucket deleted or replaced."""
     live_ms: Count | None
-    """How long ago the sender saw this bucket deleted or replaced, or None if it does not know."""
+    """How long ago the sender saw the requested bucket deleted or replaced, or None if it does not know."""
 
 
 class ContactAsk(PeerMessage, frozen=True, tag=120):

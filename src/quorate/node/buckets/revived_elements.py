@@ -1,7 +1,8 @@
-"""Removes the expired elements that would return when a record loses its siblings (`node.buckets.conversion_rules`).
+"""Removes expired collection elements that would reappear when a record's siblings are dropped.
 
-A large collection gets a new tree without them, built in steps. Rewriting their TTL would not work: a merge with an
-older copy could choose its earlier form.
+A sibling's TTL can be the only evidence that the elements have expired (`node.buckets.conversion_rules`). A large
+collection, stored as a tree of pages, gets a new tree without them, built in steps. Rewriting their TTL would not work:
+a merge with an older copy could restore the old TTL.
 """
 
 from __future__ import annotations
@@ -20,14 +21,16 @@ from quorate.node.pages.selections import LongSelection
 
 
 async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:
-    """Return `record` without the expired elements that would reappear, and store its pages. None means retry."""
+    """Return `record` without the expired elements that would reappear, and store any new pages. None means that the
+    caller must try again."""
     since = revived_members_before(record, now_ms)
     record = without_revived_elements(record, now_ms)
     if not since:
         return record
     pages = store.of(key)
     pages.selections = {}
-    while True:  # One round for each type of element.
+    # `LongSelection` means that a tree must first be filtered in steps. That happens at most once per element type.
+    while True:
         try:
             trimmed = without_older(pages, record, since)
             store.commit(pages, trimmed)
@@ -38,5 +41,7 @@ async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: 
             store.restore(error)
             return None
         else:
-            store.stage(key, roots_of(trimmed.elements), ())  # Keep the pages even if this node is not a replica.
+            # Protect the new pages from garbage collection, even if this node is not a replica and stores no record of
+            # the key.
+            store.stage(key, roots_of(trimmed.elements), ())
             return trimmed

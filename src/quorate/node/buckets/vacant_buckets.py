@@ -1,15 +1,16 @@
 """Removes the ring's entries for buckets that were deleted long ago and are still empty, so that the ring stays small.
 
-Without an entry (`bucket_epochs`), a bucket returns to the default epoch, which may be the one that was deleted. So the
-name must be *vacant*: no member holds data under it, and no write is under way. One member takes these steps:
+An *entry* names the bucket's current *epoch*, or generation of contents (`bucket_epochs`). Without an entry, the bucket
+returns to the default epoch, which may be the one that was deleted. So the name must be *vacant*: no member holds data
+under it, and no write is under way. One member takes these steps:
 
 1. It asks all members which of some old names are vacant.
 2. A decision *closes* those. Writes to them wait (`node.buckets.live_buckets`).
 3. It asks again, twice, because a hint may move from a member that has not looked yet to one that has.
 4. A decision *frees* the names that are still vacant, by removing their entries, and reopens the others.
 
-If the member fails after step 2, the next one reopens all names. A store that is restored from before step 2 removes
-the old records that the other replicas lack (`node.tombstones.missed_collections`).
+If the member fails after step 2, the member that takes over reopens all names. A store that is restored from before
+step 2 removes the old records that the other replicas lack (`node.tombstones.missed_collections`).
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from quorate.node.membership.paxos.decisions import RingDecisions
 
 LOOK_INTERVAL_MS: Final = 1_000
 IDLE_INTERVAL_MS: Final = 30_000
-"""The pause after a round that freed nothing. Deleting another bucket ends it."""
+"""The pause after a round that removed no entry. The pause ends early if another bucket is deleted."""
 ASK_TIMEOUT_MS: Final = 20_000
 SEEKS_PER_STEP: Final = 16
 _OF_A_TABLE: Final = BucketSettings(conflicts="none")
@@ -44,10 +45,11 @@ _OF_A_TABLE: Final = BucketSettings(conflicts="none")
 
 
 class VacantBuckets:
-    """Leads the freeing of entries if this is the first reachable member, and answers `VacantAsk`."""
+    """Removes the entries of vacant buckets if this node is the reachable member with the lowest number. On every node,
+    it answers `VacantAsk`."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
-        """`has_guests()`: true while a former member may still hand over records."""
+        """`has_guests()` returns True while a node that has left the cluster may still hand over records."""
         self._node = node
         self._ports = node.ports
         self._view = node.view
@@ -59,7 +61,8 @@ class VacantBuckets:
         self._answering = False
         self._due_ms = 0.0
         self._idle_since = 0
-        """The value of `BucketEpochs.changed` in the last round that freed nothing."""
+        """`BucketEpochs.changed` as of the last round that removed no entry. A different value starts the next round
+        early."""
         self._peers.dispatch.register({VacantAsk: self._on_ask, VacantReply: self._peers.dispatch.on_reply})
 
     def stop(self) -> None:
@@ -112,7 +115,8 @@ class VacantBuckets:
         return count > 0
 
     def _candidates(self) -> list[bytes]:
-        """A random slice of the old entries. A fixed slice could consist of buckets in use, and block all progress."""
+        """Choose old entries for the next round, from a random starting point. A fixed choice could hit the same
+        non-empty buckets every time, and never remove anything."""
         metadata = self._view.metadata
         table = metadata.bucket_epochs
         oldest = sorted(table.buckets, key=lambda name: table.buckets[name].changed)
@@ -125,7 +129,7 @@ class VacantBuckets:
         return await self._decisions.decided(change) is None
 
     async def _vacant_everywhere(self, names: list[bytes], version: int) -> list[bytes]:
-        """Those of `names` that every member reports as vacant, by a ring of `version` or later."""
+        """The `names` that every member reports as vacant. Each member must have ring `version` or a later one."""
         others = self._view.other_numbers
         if not names or not all(map(self._peers.usable, others)):
             return []
@@ -166,16 +170,17 @@ class VacantBuckets:
         return [name for name in names if name not in used] if self._is_settled() else []
 
     def _is_settled(self) -> bool:
-        """True if this node lacks no record, and has none to pass on."""
+        """True if this node's store can show that a bucket is empty: the node is serving and not bootstrapping, and no
+        hints or records are moving."""
         node, view = self._node, self._view
         is_whole = view.serves and not node.read_only_mode.reason and not node.bootstrap.partitions
         moves = bool(node.storage.hints.by_replica) or view.ring.transition is not None or self._has_guests()
         return is_whole and not moves and not self._stopped
 
     async def _with_records(self, names: Sequence[bytes]) -> set[bytes]:
-        """Those of `names` that have a record in any bucket epoch. Raises `StorageError`.
+        """The buckets among `names` that have a record in this store, in any epoch. Raises `StorageError`.
 
-        Each seek skips all names before the key that it finds, so a store with few buckets needs few.
+        A seek rules out every name that sorts before the key it finds, so a store with few buckets needs few seeks.
         """
         ranges = sorted((prefix[2:], name) for name in names for prefix in bucket_prefixes(0, name))
         last = max([prefix_end(prefix) for prefix, _ in ranges], default=b"")
@@ -198,13 +203,14 @@ class VacantBuckets:
 
 
 def _first_that_reaches(key: bytes, ranges: list[tuple[bytes, bytes]], at: int) -> int:
-    """The first range from `at` on that holds `key`, or comes after it."""
+    """The index of the first of `ranges`, from index `at` on, that contains `key` or sorts after it."""
     after = bisect_left(ranges, (key,), at)
     return after - 1 if after > at and key.startswith(ranges[after - 1][0]) else after
 
 
 def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
-    """True if the bucket has no previous or staged epoch, and no index or change feed: their cursors name its epoch."""
+    """True if the bucket's entry may be removed. It must stay while the bucket has a load in progress or contents kept
+    for a rollback. It must also stay for an index or change feed, whose cursors refer to the epoch's id."""
     table = metadata.bucket_epochs
     entry = table.buckets.get(name)
     is_single = entry is not None and entry.previous is None and entry.staged is None
@@ -219,7 +225,8 @@ def _closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
 
 
 def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> ClusterMetadata:
-    """Open all closed names. Those that are `vacant` lose their entry, and a deleted table also its properties."""
+    """The metadata with all closed buckets reopened. Those in `vacant` lose their entry, and a deleted DynamoDB table
+    also loses its bucket properties."""
     table = present.bucket_epochs
     if not table.closed:
         raise CallerError("the buckets are open already")

@@ -1,4 +1,5 @@
-"""Anti-entropy in a full node. It also copies data for ring changes (*plans*), and serves `repair` and `status`."""
+"""Extends the paper's anti-entropy (`dynamo.repair`). It also copies data for staged ring changes (*plans*), and
+supports `quorate repair` and `quorate status`."""
 
 from __future__ import annotations
 
@@ -36,11 +37,12 @@ class NodeAntiEntropy(AntiEntropy):
         self._node = node
         self._plan = plan
         self._history: dict[int, dict[int, _History]] = {}
-        """By replica placement (`dynamo.ring.schemes`), then by partition."""
+        """The history of comparisons, keyed by replica placement (`dynamo.ring.schemes`) and then by partition."""
         self._last_ended_because = ""
 
     def on_ring(self) -> None:
-        """Call this with each new ring, which may bring other peers, or new partitions for this node."""
+        """Call this with each new ring. It forgets peers that have left, and starts an exchange immediately if this
+        node needs data."""
         self._last_with = {peer: last for peer, last in self._last_with.items() if peer in self._view.names}
         if self._urgent():
             self._last_with = {}
@@ -63,7 +65,8 @@ class NodeAntiEntropy(AntiEntropy):
         wanted: Collection[tuple[int, int]] | None = None,
         periodic: bool = False,
     ) -> Exchange:
-        """Create an exchange with `peer`. For a `bucket`, only its live contents are compared, not replaced ones."""
+        """Create an exchange with `peer`. If `bucket` is given, only that bucket's current contents are compared, and
+        not any that were deleted or replaced."""
         stored = bucket and self._node.view.bucket_epochs.live(bucket)
         return super().exchange(peer, on_compared, stored, wanted, periodic)
 
@@ -87,7 +90,8 @@ class NodeAntiEntropy(AntiEntropy):
         return self.exchange(peer, self.note, wanted=wanted, periodic=True)
 
     def _sources(self, peers: list[int]) -> Iterator[tuple[int, Collection[tuple[int, int]]]]:
-        """Each of `peers` that has partitions which the plan is waiting for, with those partitions."""
+        """Yield (peer, partitions) for each of `peers` from which this node must still copy partitions for the running
+        plan."""
         if self._plan.urgent and not self._bootstrap.partitions:
             for peer in peers:
                 if wanted := self._plan.wanted_of(peer):
@@ -96,7 +100,7 @@ class NodeAntiEntropy(AntiEntropy):
     def _ended(self, figures: ExchangeFigures) -> None:
         super()._ended(figures)
         if any(peer not in self._last_with for peer, _ in self._sources(self._partners())):
-            self._begin_now()  # The first exchange with each source follows without a pause.
+            self._begin_now()  # The plan needs data from a peer that has not been tried yet, so skip the usual pause.
 
     # --- the history ---
 
@@ -136,7 +140,7 @@ class NodeAntiEntropy(AntiEntropy):
             "compared": len(times),
             "all_compared_within_s": oldest_s,
             "trees_being_built": being_built,
-            "unready_trees": being_built,  # The name of this field in the first release.
+            "unready_trees": being_built,  # The first release's name for `trees_being_built`, kept for compatibility.
             "received": counters.get("records_received_in_repair", 0),
             "sent": counters.get("records_sent_in_repair", 0),
             "given_up": counters.get("exchanges_given_up", 0),

@@ -1,4 +1,5 @@
-"""Hinted handoff in a full node, which has regions, may leave the cluster, and needs some hints for other work."""
+"""Extends the paper's hinted handoff (`dynamo.hints`) for regions, nodes that leave, and buckets that are deleted or
+change `conflicts`."""
 
 from __future__ import annotations
 
@@ -19,18 +20,22 @@ class NodeHandoff(Handoff):
 
     def _send(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
         key, storage = split_hint_key(stored_key)[1], self._node.storage
-        if storage.lone_spans.holds(key):  # Keep it until its writes are copied (`node.buckets.late_writes`).
+        # Keep the hint: its bucket was replaced, and its writes may need copying to the new one
+        # (`node.buckets.late_writes`).
+        if storage.lone_spans.holds(key):
             self._on_outcome(delivery, stored_key, stored, gone=False)
         elif self._view.discards(key):
             self._on_outcome(delivery, stored_key, stored, gone=True)
         elif self._withholds(key, hint) and not self._view.is_member:
             storage.withheld.note(key)
-            self._merge_here(delivery, stored_key, stored, hint)  # Keep it here as a record, unsent.
+            # This key must not leave the node, so store the hint as a local record.
+            self._merge_here(delivery, stored_key, stored, hint)
         else:
             super()._send(delivery, stored_key, stored, hint)
 
     def _withholds(self, key: bytes, hint: Hint) -> bool:
-        """True if `key` may hold half a transaction, and so must not leave this node (`node.transactions.withheld`)."""
+        """True if `key` must not be sent to other nodes, because it may hold only part of a transaction
+        (`node.transactions.withheld`)."""
         storage = self._node.storage
         if storage.withheld.given_up and (trace := trace_in(hint.body)):
             storage.registers.traced.note(key, trace)
@@ -41,9 +46,11 @@ class NodeHandoff(Handoff):
         if key[0] << 8 | key[1] in self._node.bootstrap.held_back or self._node.storage.withheld.holds(key):
             return []
         if view.is_member and view.bucket_of(key).converting:
-            return []  # `conflicts` is changing, and `node.buckets.conversion` sends the hint to all replicas.
+            # Send nothing: while `conflicts` is changing, `node.buckets.conversion` delivers the hint to all replicas.
+            return []
         if not view.is_member and not (replica in placement.all_replicas and self._peers.usable(replica)):
-            # A node that has left cannot wait for absent replicas: its peers will soon refuse it.
+            # Send to the reachable replicas. This node has left the cluster, and its peers will soon refuse it, so it
+            # cannot wait for the intended replica.
             return [member for member in placement.write_replicas if self._peers.usable(member)]
         if replica not in placement.all_replicas:
             far = [self._peers.first_usable(region) or region[0] for region in placement.far]
@@ -54,7 +61,8 @@ class NodeHandoff(Handoff):
         return super()._targets(delivery, key)
 
     def _message(self, number: int, member: int, key: bytes, hint: Hint, timeout_ms: int) -> PeerMessage:
-        """A replica in another region gets a `FarWrite`, which it passes on to the other replicas there."""
+        """The message that delivers a hint to `member`. A replica in another region gets a `FarWrite`, which it
+        forwards to the other replicas there."""
         placement = self._view.placement_of(key)
         if member in placement.write_replicas or (
             self._ports.number in placement.copies and member in placement.copies

@@ -1,4 +1,4 @@
-"""The hint store of a full node."""
+"""Extends the paper's hint store (`dynamo.hints`) for `conflicts=none` buckets and for retried writes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ class NodeHintStore(HintStore):
     def _merged(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
         if not new.hint.flags & FLAG_REGISTER:
             return super()._merged(key, old, new)
-        # A plain merge would drop the ballots, which alone order the copies of a conflicts=none key.
+        # Merge by Paxos ballot, which decides the newer copy of a conflicts=none key. A plain merge would drop the
+        # ballots.
         body = joined([old.hint.body, new.hint.body], partial(self._values.merged, key))
         return DecodedHint(Hint(new.hint.flags, new.hint.actor, body), new.record)
 

@@ -1,8 +1,8 @@
 """Saves the hash trees at a clean stop, so that the next start need not rebuild them.
 
-That start loads the trees, and removes them from the disk before it writes anything else. So saved trees always match
-the data beside them. Each non-empty tree is one document in the META space. A head, written last, has their number and
-shape. Every document has a checksum.
+The next start loads the trees, and removes them from the disk before it writes anything else. So saved trees always
+match the stored records. Each non-empty tree is one document in the engine's metadata (`Space.META`). A header, written
+last, holds the number of trees and the settings for which they were built. Every document has a checksum.
 """
 
 from __future__ import annotations
@@ -57,7 +57,8 @@ def shape_of(trees: Trees) -> Shape:
 
 
 def start_trees(engine: Engine, trees: Trees) -> None:
-    """Start `trees` with what a clean stop has saved. Raises `StorageError`, after which nothing may be written."""
+    """Load the trees that a clean stop has saved, and delete the saved copy. If this raises `StorageError`, the caller
+    must write no records, or the saved copy would become stale."""
     may_load = engine.report.clean and not engine.report.fresh
     unhashed = load_trees(engine, shape_of(trees), trees.forests) if may_load else None
     remove_trees(engine)
@@ -83,7 +84,8 @@ def _refuse(key: bytes, delta: int) -> None:
 
 
 def save_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest], unhashed: Sequence[int]) -> None:
-    """Write the trees of `forests`, except those of the `unhashed` partitions. Raises `StorageError`."""
+    """Save the trees of `forests`, except those of the `unhashed` partitions, which are out of date. Raises
+    `StorageError`."""
     left_out = frozenset(unhashed)
     documents = 0
     batch: list[WriteOperation] = []

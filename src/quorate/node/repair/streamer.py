@@ -1,6 +1,6 @@
 """The range streamer: how background work goes through a node's store, and brings what it finds to other replicas.
 
-A job takes up to four steps, and itself decides only which copies need each of them:
+A background *job*, such as tombstone removal, uses up to four steps. A *copy* is a local record or hint.
 
 1. Scan: `records`, `hints` and `buckets` read the store in bounded chunks, for use in `async for`.
 2. Compare: `ask_holders` sends the digests of copies to replicas, and `fetch` reads the replicas' records.
@@ -36,11 +36,12 @@ from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of, unpack
 
 CHUNK_RECORDS: Final = HOLDS_ENTRIES_MAX
-"""The most records or hints in a chunk. One `ask_holders` can name them all."""
+"""The most records or hints in a chunk, chosen so that one `ask_holders` request can list a whole chunk."""
 CHUNK_PARTITIONS: Final = 8
-"""The most partitions that one scan of the engine covers: it also spends time on the removed keys in them."""
+"""The most partitions that one scan of the engine covers. A limit on records is not enough, because the engine also
+spends time skipping removed keys."""
 CHUNK_BUCKETS: Final = 16
-"""`buckets` lets other work run after this many seeks."""
+"""The `buckets` scan yields to the event loop after this many seeks."""
 
 T = TypeVar("T")
 
@@ -89,7 +90,7 @@ class Chunk:
 
 
 Pace = Callable[[Chunk], Awaitable[None]]
-"""Awaited after each chunk of a scan. It must last at least until the next iteration of the event loop."""
+"""A function that a scan awaits after each chunk, to limit its rate. It must yield to the event loop at least once."""
 
 
 class RangeStreamer:
@@ -117,7 +118,8 @@ class RangeStreamer:
         return _Scan(self, self._record_chunks(ranges), pace or self.admit)
 
     def hints(self, replica: int, prefix: bytes = b"", pace: Pace | None = None) -> _Scan[Chunk]:
-        """Scan the hints for `replica` whose storage keys begin with `prefix`. The handoff reports damaged ones."""
+        """Scan the hints for `replica` whose storage keys begin with `prefix`. Damaged hints are only listed; hinted
+        handoff reports them."""
         return _Scan(self, self._hint_chunks(replica, prefix), pace or self.admit)
 
     def buckets(self) -> _Scan[bytes]:
@@ -200,13 +202,15 @@ class RangeStreamer:
     def ask_holders(
         self, members: Sequence[int], entries: list[tuple[bytes, int]], version: int, timeout_ms: int, stamp: int = 0
     ) -> Wait[dict[int, HoldsReply]]:
-        """Ask `members` which (storage key, digest) pairs they hold on disk. `version` is that of the ring."""
+        """Ask `members` which of the (storage key, digest) `entries` they hold on disk. `version` is the ring version
+        for the request."""
         return answers(self._peers, members, lambda id: HoldsAsk(id, timeout_ms, version, entries, stamp), timeout_ms)
 
     def fetch(
         self, members: Sequence[int], key: bytes, version: int, timeout_ms: int, with_body: bool = True
     ) -> Wait[dict[int, ReadReply]]:
-        """Read the record that each of `members` holds. Unlike a get, this repairs and decides nothing."""
+        """Read the record that each of `members` holds. Unlike a get, this triggers no read repair and no Paxos
+        round."""
         return answers(self._peers, members, lambda id: Read(id, timeout_ms, version, key, with_body), timeout_ms)
 
     # --- send ---
@@ -243,7 +247,8 @@ class RangeStreamer:
 class _Scan(Generic[T]):
     """Yields the items of `reads`, and awaits `pace` after each.
 
-    This is not an asynchronous generator, because asyncio would adopt one and finalise it in a task.
+    This is a class, because asyncio tracks asynchronous generators and would close an abandoned one in a task of its
+    own.
     """
 
     def __init__(self, streamer: RangeStreamer, reads: Iterator[T], pace: Callable[[T], Awaitable[None]]) -> None:

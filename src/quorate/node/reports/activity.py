@@ -54,7 +54,8 @@ class TopDocument(msgspec.Struct, frozen=True):
     large_keys: list[LargeKey]
     slow_commands: list[SlowEntry]
     searched: float
-    """The share of the data that the search for large keys has covered. Ask again until it is 1."""
+    """The fraction of the data, from 0 to 1, that the background search for large keys has covered. Repeat the request
+    until it is 1."""
     missing: list[str] = []
     """Nodes whose figures are not included."""
 
@@ -85,7 +86,7 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class LastBackup(msgspec.Struct, frozen=True):
-    """A node's part of the last backup since the node started."""
+    """The progress of this node's share of the latest backup. Backups from before the node started are not shown."""
 
     id: str
     state: str

@@ -1,7 +1,7 @@
 """Estimates the keys and bytes of buckets, page by page (`node.reports.bucket_sizes`).
 
 Each reachable member counts the partitions of which it is the first reachable replica, and the node that was asked adds
-the figures. A member reads its partitions side by side in the order of their buckets, so a page costs one seek for each
+the figures. A member merges the scans of its partitions in bucket order, so a page of results costs one seek for each
 partition, and one more for each bucket in it.
 
 In a large bucket, a member decodes only the first records to find the share of live keys, and counts only the first
@@ -41,11 +41,12 @@ DECODED_MAX: Final = 4_000
 """The most records of one bucket that a member decodes."""
 COUNTED_MAX: Final = 20_000
 COUNTED_BYTES_MAX: Final = 64 * MIB
-"""After this many bytes of one bucket, or `COUNTED_MAX` records, a member estimates its remaining partitions."""
+"""Once a member has counted this many bytes of one bucket, or `COUNTED_MAX` records, it extrapolates to the bucket's
+remaining partitions."""
 CHUNK_RECORDS: Final = 256
 """The number of records that are read in one iteration of the event loop."""
 SEEK_RECORDS: Final = 32
-"""A seek counts as this many records of work, which includes counting the small bucket that it may find."""
+"""When deciding whether to yield to the event loop, one seek counts as much work as reading this many records."""
 PAGE_MS: Final = 500
 TIMEOUT_MS: Final = 4_000
 RUNNING_MAX: Final = 16
@@ -74,7 +75,8 @@ class _Tally:
                 self.live_bytes += size_bytes + in_pages
 
     def skips(self) -> bool:
-        """True if enough has been counted. The partition that would come next is then recorded as skipped."""
+        """True if the sample is large enough to skip the next partition. The skip is counted, so that `estimate` can
+        extrapolate."""
         suffices = self.records >= COUNTED_MAX or self.size_bytes >= COUNTED_BYTES_MAX
         self.skipped += suffices
         return suffices
@@ -93,11 +95,12 @@ class _Tally:
 
 
 def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
-    """The key's expiry (0: never; None: a read would find nothing), and the size of its paged collection, if any."""
+    """Return (expiry, extra bytes) for one record. The expiry is 0 without a TTL, and None if the key is deleted or
+    expired. The extra bytes are those that a large collection stores outside its record."""
     try:
         record = decode_record(unpack(key, stored)[2])
     except (DamagedRecord, msgspec.DecodeError):
-        return 0, 0  # Count it as live: another replica probably has it.
+        return 0, 0  # Count a damaged record as a live key, because another replica probably has an intact copy.
     if record.elements:
         found = key_epoch_of(record, now_ms)
         return found.expiry_ms if found.lives else None, member_bytes(record)
@@ -114,7 +117,8 @@ def _added(one: BucketSize, other: BucketSize | None) -> BucketSize:
 
 
 def _position(stored: bytes) -> bytes:
-    """The bytes that follow the partition number in all storage keys of the bucket with this stored name."""
+    """The bucket's sort position within a partition: the bytes that follow the partition number in all its storage
+    keys."""
     return bytes([len(stored)]) + stored
 
 
@@ -222,7 +226,8 @@ class BucketCensus:
             if tally.live:
                 sizes.append((stored, *tally.estimate()))
                 ttls.append(tally.ttls())
-                # For each tiny bucket here, the other members probably find others. Leave room for those in the page.
+                # A bucket found in few partitions is tiny, and the other members probably find different tiny ones.
+                # Count it several times, so that the combined page stays near its limit.
                 listed += max(1, len(ask.members) // tally.partitions)
             if heads and (listed >= ask.limit or clock.monotonic_ms() >= ends_ms):
                 return CensusReply(ask.id, Status.OK, sizes, stored, ttls)
@@ -232,7 +237,7 @@ class BucketCensus:
         return next((member for member in placement.all_replicas if member in ask.members), 0) == self._ports.number
 
     async def _seek(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
-        """Push the partition's next bucket from `start` on to the heap `heads`."""
+        """Find the partition's first bucket at or after `start`, and push it onto the heap `heads`."""
         begin = partition.to_bytes(2, "big")
         if start < end and (prefix := first_bucket(self._ports.engine, begin + start, begin + end)):
             heapq.heappush(heads, (prefix[2:], partition))
@@ -247,7 +252,7 @@ class BucketCensus:
     async def _count_range(
         self, heads: list[tuple[bytes, int]], partition: int, position: bytes, end: bytes, tally: _Tally
     ) -> None:
-        """Count one bucket of a partition. The same scan finds the partition's next bucket, for the heap `heads`."""
+        """Count one bucket's records in one partition. Then push the partition's next bucket onto the heap `heads`."""
         tally.partitions += 1
         begin = partition.to_bytes(2, "big")
         start = prefix = begin + position
@@ -262,7 +267,8 @@ class BucketCensus:
             await self._seek(heads, partition, start[2:], end)
 
     def _count_chunk(self, prefix: bytes, start: bytes, end: bytes, tally: _Tally) -> bytes:
-        """Count one chunk. Returns the key at which to continue, within `prefix` or after it, or empty at the end."""
+        """Count one chunk of the records under `prefix`. Returns the key at which to continue, which may be in the next
+        bucket. Empty if no key is left before `end`."""
         now_ms, bytes_max = self._ports.clock.wall_ms(), tally.size_bytes + SCAN_CHUNK_BYTES
         for key, stored in self._ports.engine.scan(Space.DATA, start, end):
             if not key.startswith(prefix):

@@ -36,7 +36,7 @@ class SizesPage(msgspec.Struct, frozen=True):
     cursor: str
     """Where the next page begins; empty on the last page."""
     complete: bool = True
-    """False if no replica of some partition was asked. Its keys are then missing from the figures."""
+    """False if some partition had no reachable replica. That partition's keys are then missing from the figures."""
 
 
 class CountRequest(NamedTuple):

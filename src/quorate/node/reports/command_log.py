@@ -14,11 +14,12 @@ ENTRIES_MAX: Final = 1_024
 ARGUMENTS_MAX: Final = 32
 ARGUMENT_BYTES_MAX: Final = 128
 DIRECT_INTERVAL_MS: Final = 250
-"""At most one slow get or put is logged in this time, unless the threshold is 0. Overload would flood the log."""
+"""Each `DIRECT` command (a plain get or put) enters the slow log at most once in this interval, because overload would
+otherwise flood the log. A slow-log threshold of 0 lifts the limit."""
 SLOWEST_KEPT_MS: Final = 3_600_000
 DIRECT: Final = ("get", "set", "kv.get", "kv.put", "kv.del")
 SECRET: Final = ("auth", "hello", "acl", "config", "kv.user", "kv.secret", "kv.restore")
-"""The commands whose arguments may hold passwords, and are never logged."""
+"""Commands whose arguments may contain passwords. The slow log shows them with the arguments redacted."""
 
 
 class Usage:
@@ -31,7 +32,7 @@ class Usage:
         self.waits = waits
         """True if the command may block on purpose, so that its duration means nothing."""
         self.operates = operates
-        """True for an operator's command. These often wait for all members, and would fill the log."""
+        """True for an administrative command. These often wait for all members, so the slow log leaves them out."""
         self.calls = 0
         self.failed = 0
         self.rejected = 0
@@ -78,7 +79,8 @@ class CommandLog:
         self._next_number = 0
 
     def usage(self, name: str, waits: bool, operates: bool = False) -> Usage:
-        """The figures of the command `name`, which must come from a fixed table and not from a client."""
+        """Get or create the statistics of the command `name`. Entries are never removed, so `name` must be a known
+        command, and not raw client input."""
         found = self.usages.get(name)
         if found is None:
             found = Usage(name, waits, operates)
@@ -91,7 +93,7 @@ class CommandLog:
     def add(
         self, usage: Usage, arguments: list[bytes], duration_ms: float, unix_ms: int, address: str, client: bytes
     ) -> None:
-        """Log a command that `is_slow`."""
+        """Add a command to the slow log. The caller has already checked `is_slow`."""
         if usage.operates and self.slow_ms > 0.0:
             return
         if usage.direct and self.slow_ms > 0.0 and 0 <= unix_ms - usage.logged_ms < DIRECT_INTERVAL_MS:

@@ -1,11 +1,13 @@
 """Decides when a node compacts its files to free disk space.
 
-The engine merges files by their sizes as they are written. A removal is small whatever it removes, and an idle node
-writes nothing, so the engine alone would keep garbage for ever. Either of two signs starts a compaction:
+The engine merges files by their sizes as they are written. A *removal* (the engine's own delete marker) is small
+however much data it deletes, and an idle node writes nothing, so the engine alone would keep garbage for ever. Either
+of two signs starts a compaction:
 
 - Removals are a large share of the engine's entries. This finds purged tombstones, dropped buckets, delivered hints and
   partitions that have moved away, within seconds.
-- The files are much larger than the records, as counted by the periodic *sweep*. This finds replaced large values.
+- The files are much larger than the records, as counted by the periodic scan of all records (the *sweep*). This finds
+  replaced large values.
 
 Both mean that a fixed share of the files is garbage, so the work is proportional to what was removed. If a compaction
 frees little, the next one needs a stronger sign.
@@ -23,7 +25,8 @@ REMOVALS_SHARE_MAX: Final = 0.2
 FILES_TO_RECORDS_MAX: Final = 1.5
 FREED_SHARE_MIN: Final = 0.1
 REMOVAL_WORTH_BYTES: Final = 4 * KIB
-"""After a compaction that freed little, the next one needs a removal for every this many bytes of files."""
+"""After a compaction that freed little, the next one waits until there is at least one removal per this many bytes of
+files."""
 
 
 class Usage(msgspec.Struct, frozen=True):
@@ -48,7 +51,8 @@ class Room(msgspec.Struct, frozen=True):
     disk_bytes: int
     free_bytes: int
     needed_bytes: int
-    """The space that a flush and the largest merge may write before they delete their input."""
+    """The temporary space that the engine may need: a flush and the largest file merge write their output before they
+    delete their input."""
 
 
 class CompactionPolicy:
@@ -57,7 +61,8 @@ class CompactionPolicy:
     def __init__(self) -> None:
         self._record_bytes: int | None = None
         self._overhead_bytes = 0
-        """By how much the files exceeded the records after the last compaction. Another one would not free this."""
+        """How much larger the files were than the records just after the last compaction. This is fixed overhead, so it
+        does not count as garbage."""
         self._oversized = False
         self._freed_little = False
 

@@ -16,7 +16,7 @@ from quorate.node.membership.plans.risks import Risk
 
 
 class MemberStatus(Member, frozen=True, kw_only=True):
-    """A member, with its own report."""
+    """A member, with the status report that it sent."""
 
     tokens: int
     report: dict[str, Any]
@@ -31,11 +31,13 @@ class ClusterDocument(msgspec.Struct, frozen=True):
     seen_by: str
     members: list[MemberStatus]
     feature_level: int = FIRST_LEVEL
-    """The newest formats that nodes may store and send. `quorate level raise` raises it after an upgrade."""
+    """The feature level, which limits the data and message formats that nodes may use. Raise it with `quorate level
+    raise` after an upgrade."""
     warnings: list[Risk] = []
     regions: list[dict[str, Any]] = []
-    """With several regions, one entry for each: `region`, `nodes`, how many are `up`, and how far it is `behind` each
-    other region. That is the `delay_ms` of a write, the `hints` that wait for it, and their age in `hints_s`."""
+    """One entry per region, if the cluster has several. Each has the `region`, its number of `nodes`, and how many are
+    `up`. `behind` gives its lag behind each other region: the `delay_ms` of a write, the number of undelivered `hints`,
+    and their age in seconds, `hints_s`."""
 
 
 class RingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -47,7 +49,7 @@ class RingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     members: list[Member]
     owners: list[int]
     further: dict[str, list[int]] = {}
-    """With several regions, the owners in each region but the first. `owners` has those of the first."""
+    """The partition owners in each additional region, by region name. `owners` describes only the first region."""
 
 
 class MemberDocument(Member, frozen=True, kw_only=True):
@@ -72,7 +74,8 @@ class MembersDocument(msgspec.Struct, frozen=True):
 
 
 class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The running change of members, or of buckets' n, r and w. If there is none, `plan` is null."""
+    """The progress of the running change to the membership, or to buckets' n, r and w. `plan` is null if no change is
+    running."""
 
     ring_version: int
     forced: int
@@ -88,13 +91,14 @@ class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     blocked: list[str] = []
     """What prevents the change from finishing, and how to resolve it."""
     warnings: list[str] = []
-    """In the reply to a force: what is lost, and which buckets refuse requests until an operator acts."""
+    """Only in the reply to a forced removal of members: what data is lost, and which buckets refuse requests until an
+    operator acts."""
     losses: list[Loss] = []
-    """In the reply to a force: the buckets that lose data."""
+    """Only in the reply to a forced removal of members: the buckets that lose data."""
     members: list[dict[str, Any]] = []
-    """The progress of each member: `name`, `confirmed` (ring version), `filled` (null if it needs no data),
-    `partitions`, `partitions_left`, `received_records`, `received_bytes`, `bytes_per_s`, `seconds_left` (null if
-    unknown) and `waits_for`."""
+    """The progress of each member: `name`, `confirmed` (its ring version), `filled` (whether it has received all its
+    data; null if it needs none), `partitions`, `partitions_left`, `received_records`, `received_bytes`, `bytes_per_s`,
+    `seconds_left` (null if unknown) and `waits_for`."""
 
 
 class HomeHints(msgspec.Struct, frozen=True):
@@ -120,16 +124,16 @@ class HintsDocument(msgspec.Struct, frozen=True):
     nodes: dict[str, KeptHints | None]
     """The hints on each node; null if it did not answer."""
     homes: dict[str, HomeHints]
-    """The total of the hints for each member."""
+    """The hints on all nodes added up, by the name of the member that they are for."""
 
 
 class Measurements(msgspec.Struct, frozen=True):
-    """The number of replies from other replicas that one node has timed."""
+    """How many round trips to other replicas this node has measured for its staleness estimate."""
 
     writes: int
     reads: int
     needed: int
-    """The number of timed writes that an estimate needs."""
+    """The number of measured writes that the node needs before it can give an estimate."""
     window_s: float
 
 
@@ -159,9 +163,10 @@ class Freshness(msgspec.Struct, frozen=True):
     certain: bool
     """True if R + W > N: every read sees every acknowledged write, unless a fallback replaces a replica."""
     fresh: list[float]
-    """The share of reads that see a write, for each of `times_ms` after its acknowledgement."""
+    """For each delay in `times_ms`, the fraction of reads that see a write when they start that long after its
+    acknowledgement."""
     fresh_elsewhere: list[float]
-    """Like `fresh`, but only for reads that another replica coordinates than the one that took the write."""
+    """Like `fresh`, but only for reads whose coordinator differs from the write's coordinator."""
     fresh_within_ms: Within
     read_wait_ms: Wait | None
     """How long a read waits for other replicas; null if no reads were measured."""
@@ -169,7 +174,8 @@ class Freshness(msgspec.Struct, frozen=True):
 
 
 class StalenessDocument(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How soon reads see writes, by this node's measurements. The fields after `reason` are present only if `ready`."""
+    """An estimate of how soon reads see writes, from this node's measurements. If `ready` is false, `reason` says why,
+    and the estimate is omitted."""
 
     bucket: str | None
     seen_by: str
@@ -183,10 +189,11 @@ class StalenessDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     computed_s_ago: float = 0.0
     trials: int = 0
     resolution: float = 0.0
-    """The smallest share that the measurements can resolve. A share above 1 - resolution means only "more than
-    that"."""
+    """The smallest fraction of stale reads that the measurements can detect. Read any fraction of fresh reads above `1
+    - resolution` as "at least `1 - resolution`"."""
     region: str = ""
-    """With several regions, all figures are about reads and writes within this one."""
+    """The answering node's region, if the cluster has several. The estimate covers only reads and writes within this
+    region."""
     regions: dict[str, dict[str, Any]] = {}
     """How far each other region is behind, as in `ClusterDocument`."""
     times_ms: list[float] = []
@@ -212,7 +219,7 @@ class RepairDocument(msgspec.Struct, frozen=True):
 
 
 class PlanDocument(msgspec.Struct, frozen=True):
-    """What a change of membership would do. `commit` it with its id, which is valid for this version of the ring."""
+    """A preview of a membership change. To apply it, commit its `id`, which is valid only until the ring changes."""
 
     id: str
     kind: str
@@ -223,11 +230,11 @@ class PlanDocument(msgspec.Struct, frozen=True):
     partitions_moved: int
     """The number of partitions that get another owner."""
     fewest_moves: int
-    """The least number of partitions that any such plan would move."""
+    """The fewest partitions that any plan for this change could move, for comparison with `partitions_moved`."""
     copies: int
-    """The number of copies of partitions that would be made."""
+    """The number of partition replicas that would be copied to another node."""
     bytes: int
-    """The estimated size of those copies."""
+    """The estimated size of the data that would be copied."""
     flows: list[dict[str, Any]]
     """The transfers between members: `from`, `to` and the number of `partitions`."""
     members: list[dict[str, Any]]
@@ -238,13 +245,13 @@ class PlanDocument(msgspec.Struct, frozen=True):
     consequences: list[str] = []
     """If a region is added or removed, what happens to its data and its clients."""
     losses: list[Loss] = []
-    """The buckets that lose data with members that have stopped for good."""
+    """The buckets that would or might lose data, because members that store it are permanently down."""
 
 
 def hints_document(status: dict[str, Any]) -> dict[str, Any]:
     """Extract a `HintsDocument` from the document of `Store.status`.
 
-    A node that did not answer is null, so that its hints are not mistaken for none.
+    A node that did not answer appears as null, so that it is not mistaken for a node without hints.
     """
     nodes = {member["name"]: member["report"].get("hints") for member in status["members"]}
     homes: dict[str, dict[str, int]] = {}

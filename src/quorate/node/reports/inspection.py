@@ -31,7 +31,7 @@ from quorate.storage.envelope import digest_of
 AWAY_MS: Final = 60_000.0
 """A member that is unreachable for this long is reported as possibly lost. A restart takes less."""
 EARLIER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
-"""The names that some counters had in the first release. Reports include both names."""
+"""Maps a counter's name to its name in the first release. Reports include both, for compatibility."""
 ELEMENT_TYPES: Final = {
     COUNTER: "counter",
     HASH: "hash",
@@ -72,7 +72,8 @@ class Inspection:
         self._region_lag = RegionLag(node)
         self._node = node
         self.last_backup_s = 0
-        """When the last good backup began, in Unix seconds, or 0. The server sets it."""
+        """When the last backup with every acknowledged write began, in Unix seconds; 0 if there is none. The server
+        sets this field."""
         self._started_ms = node.ports.clock.monotonic_ms()
         self._risks: list[Risk] = []
         self._risks_of = -1
@@ -209,10 +210,11 @@ class Inspection:
         )
 
     def _warnings(self, members: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """What the loss of one host could cost (`node.membership.plans.risks`), with what to do about it."""
+        """Warnings about what the failure of one host could cost (`node.membership.plans.risks`), each with a
+        remedy."""
         view = self._view
         if not view.serves:
-            return []  # This node's ring may be outdated.
+            return []  # Give no warnings: a node that is not serving may have an outdated ring.
         if self._risks_of != view.version:
             self._risks_of, self._risks = view.version, risks(view.metadata, view.joint)
         hollow = [member["name"] for member in members if member["report"].get("partitions_being_filled")]
@@ -223,7 +225,8 @@ class Inspection:
         return msgspec.to_builtins([*self._risks, Risk(None, text, remedy)])  # type: ignore[no-any-return]
 
     def _awaited(self, members: list[dict[str, Any]]) -> dict[str, Any] | None:
-        """The members that have long been unreachable or that repair waits for, and the command to remove them."""
+        """The members that may be lost for good, and the command that removes them. These have long been unreachable,
+        or are blocking tombstone removal or a bootstrap. None if there is nothing to suggest."""
         reports = [member["report"] for member in members]
         reached = {name: True for report in reports for name in report.get("connected_to", [])}
         away_since_ms = self._ports.clock.monotonic_ms() - AWAY_MS
@@ -235,7 +238,8 @@ class Inspection:
         }
         names |= {name: True for name in self._peers.names(away) if name not in reached}
         lost = [member["number"] for member in members if member["name"] in names]
-        # A bootstrapping member may have lost its disk, so do not count on its vote for a ring change.
+        # The remedy depends on whether a majority can vote on a ring change. A bootstrapping member does not count,
+        # because it may have lost its disk.
         voting = [report for report in reports if report["state"] == "up" and not report.get("partitions_being_filled")]
         majority = 2 * len(voting) > len(members)
         if not lost or (majority and self._view.ring.transition is not None):
@@ -326,7 +330,8 @@ class Inspection:
 
 
 def _describe_elements(record: Record) -> list[dict[str, Any]]:
-    """The number of a record's elements of each type. A counter has one for each node that has added to it."""
+    """For each data type in the record, the number of elements, the time of the latest write, and the expiry. A counter
+    has one element for each node that has incremented it."""
     return [
         {
             "type": name,

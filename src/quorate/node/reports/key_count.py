@@ -80,7 +80,8 @@ class KeyCount:
         return first[0]
 
     async def _of_all(self, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
-        """Add up all members' counts, and their sums of key hashes. None if any member cannot count."""
+        """Return (number of keys, fingerprint), summed over all members. The fingerprint is a sum of key hashes, used
+        to check that replicas agree. None if any member cannot count."""
         found = await together(Wait(partial(run, self._of_member(member, ask, request))) for member in ask.members)
         sums = [one for one in found if one is not None]
         return None if None in found else (sum(one[0] for one in sums), sum(one[1] for one in sums))
@@ -111,7 +112,8 @@ class KeyCount:
         run(self._page(message), send)
 
     def _counter(self, bucket: BucketView, placement: Placement, ask: CountAsk) -> int:
-        """The replica that counts a partition; 0 if too few are reachable."""
+        """The member number of the replica that counts this partition for `ask`; 0 if too few replicas are
+        reachable."""
         region_of = self._view.region_of
         asked = [member for member in placement.all_replicas if member in ask.members]
         if bucket.serialised:
@@ -135,7 +137,7 @@ class KeyCount:
                     return CountReply(ask.id, Status.OK, list(tally.counts.items()), start, tally.fingerprint)
                 await pause(self._ports, 0)
         except (StorageError, msgspec.DecodeError):
-            pass  # Another replica may have the record that cannot be read.
+            pass  # Fail the count rather than skip an unreadable record: the key may be live on another replica.
         finally:
             self._running -= 1
         return CountReply(ask.id, Status.FENCED, [], b"", 0)

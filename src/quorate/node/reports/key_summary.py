@@ -23,7 +23,8 @@ class KeySummary(NamedTuple):
     type: str
     """`none`, `string`, or one of `TYPES`."""
     size_bytes: int
-    """The size of one copy of the key and its values, before compression. Paged collections include their versions."""
+    """The size of one copy of the key and its values, before compression. For a large collection that is stored in
+    pages, it includes the members' version metadata."""
     expiry_ms: int
     """When the key expires, in Unix milliseconds; 0 means never."""
 

@@ -29,7 +29,7 @@ from quorate.storage.envelope import unpack
 CHUNK_PAUSE_MS: Final = 5
 SEARCH_VALID_MS: Final = 60_000
 SEARCH_REST: Final = 20
-"""The next search may begin after this multiple of the duration of the last one."""
+"""After a search, the next one waits at least this many times as long as that search took."""
 CHECK_VALID_MS: Final = 2_000
 GROWN_BYTES_MAX: Final = 2 * MIB
 """Maximum bytes read in one call of `check_grown`."""
@@ -59,7 +59,8 @@ class LargeKeys:
     async def largest(self) -> list[LargeKey]:
         """The largest keys that are known, with their present sizes. Begins a search if one is due."""
         now_ms = self._ports.clock.monotonic_ms()
-        # If other members have become reachable or unreachable, this node has other partitions to search.
+        # Search again early if the reachable members have changed, because they determine which partitions this node
+        # covers.
         reach = [one for one in self._view.other_numbers if self._peers.usable(one)]
         if not self._searching and self._view.serves and (now_ms >= self._search_due_ms or reach != self._reach):
             self._reach = reach
@@ -104,7 +105,7 @@ class LargeKeys:
         try:
             record = decode_record(body)
         except msgspec.DecodeError:
-            return  # The periodic scan of all records reports undecodable ones.
+            return  # Skip the undecodable record. `node.tombstones.sweep` reports it.
         if not record.elements and len(key) + sum([len(one.value) for one in record.siblings]) <= self._floor_bytes:
             return
         _, bucket, name = split_storage_key(key)
@@ -123,7 +124,8 @@ class LargeKeys:
         self._search_due_ms = now_ms + max(SEARCH_VALID_MS, SEARCH_REST * (now_ms - begun_ms))
 
     async def _search_partitions(self) -> None:
-        """Scan this node's share. If the disk fails, `searched` stays below 1, and the periodic scan reports it."""
+        """Search the partitions of which this node is the first reachable replica. A disk error ends the search;
+        `node.tombstones.sweep` reports the error."""
         partitions = self._view.ring.partitions
         with suppress(StorageError):
             for partition in range(partitions):

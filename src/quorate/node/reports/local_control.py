@@ -1,7 +1,7 @@
-"""The interface for injecting faults into a cluster on one machine, to see what they do.
+"""The interface for injecting faults into a cluster that runs on one machine.
 
-`quorate up` can pause, kill, cut off and start its nodes. A node that it has started passes such requests from clients
-on to it. Nodes that were started in any other way have no such control.
+The supervisor process, `quorate up`, can pause, kill, cut off and start its nodes. A client sends such a request to any
+of these nodes, which forwards it to the supervisor. Nodes that were started in any other way do not support this.
 """
 
 from __future__ import annotations

@@ -42,13 +42,14 @@ class CensusReply(PeerReply, frozen=True, tag=113):
     sizes: Annotated[list[tuple[Bucket, Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
     """The figures of each bucket, as (stored name, keys, bytes). See `base.keyspace.stored_bucket`."""
     upto: BucketOrAll
-    """The stored name of the last bucket that this reply covers; empty if it covers all."""
+    """The stored name of the last bucket that this reply covers. Empty if no further buckets follow."""
     ttls: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
     """For each entry of `sizes`, the number of keys with a TTL, and their mean remaining milliseconds."""
 
 
 class CensusAsk(PeerMessage, frozen=True, tag=112):
-    """Asks a member to estimate bucket sizes, in the partitions where it is the first replica among `members`."""
+    """Asks a member to estimate bucket sizes. `members` lists all that take part, and each partition is counted by its
+    first replica in that group."""
 
     id: Count
     members: Numbers
@@ -81,11 +82,13 @@ class CountReply(PeerReply, frozen=True, tag=115):
     next_key: KeyBegin
     """The storage key at which the next request continues; empty at the end."""
     fingerprint: Count
-    """The sum of the hashes of the counted `conflicts=none` keys, which shows whether two replicas found the same."""
+    """The sum of the hashes of the counted `conflicts=none` keys. Equal sums show that two replicas counted the same
+    keys."""
 
 
 class CountAsk(PeerMessage, frozen=True, tag=114):
-    """Asks a member to count live keys exactly, in the partitions where it is the nearest replica among `members`."""
+    """Asks a member to count live keys exactly. Each partition is counted by the one replica among `members` that is
+    nearest to the sender."""
 
     id: Count
     ring_version: Count
@@ -95,6 +98,7 @@ class CountAsk(PeerMessage, frozen=True, tag=114):
     start: KeyBegin
     """The storage key at which to begin; empty for the first page."""
     rank: Count
-    """0 asks the nearest replica. With k > 0, the k-th next one recounts the `conflicts=none` keys as a check."""
+    """Which replica counts each partition: 0 is the nearest to the sender, 1 the next, and so on. Ranks above 0 recount
+    only the `conflicts=none` keys, as a check."""
 
     replies = (CountReply,)

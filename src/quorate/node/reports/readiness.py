@@ -1,11 +1,11 @@
 """Decides whether clients should use this node. Load balancers and rolling restarts wait for it to be *ready*.
 
 A node is not ready if it cannot serve, or if it lacks writes. But after a power failure all nodes may lack some, and a
-cluster without a ready node serves no clients. So missing writes count only while at least half of the other nodes lack
-none.
+cluster without a ready node serves no clients. So missing writes make a node unready only while at least half of the
+other nodes are up to date.
 
-A full disk does not count: such a node serves reads and forwards writes, and a cluster's disks fill up together.
-Suspicions of the failure detector do not count either, because under overload they come and go everywhere.
+A full disk does not make a node unready: such a node serves reads and forwards writes, and a cluster's disks fill up
+together. Nor do suspicions of the failure detector, because under overload they come and go everywhere.
 """
 
 from __future__ import annotations
@@ -60,7 +60,8 @@ class Readiness:
         return f"{self._names(self._bootstrap.owing)} still delivers writes that this node has missed"
 
     def _is_cut_off(self) -> bool:
-        """True if this node can reach a read quorum for none of its partitions, with the default bucket's r."""
+        """True if, in every partition that this node coordinates, too few replicas are connected for a read with the
+        default r."""
         if not self._peers.disconnected:
             return False
         bucket, connected = self._view.bucket(DEFAULTS), self._peers.connected
@@ -73,7 +74,8 @@ class Readiness:
         return cut_off
 
     def _may_step_aside(self) -> bool:
-        """True if at least half of the other members are connected and, according to gossip, lack no writes."""
+        """True if enough other nodes can take over this node's clients: at least half are connected and, according to
+        gossip, lack no writes."""
         whole = 0
         for number in self._view.other_numbers:
             facts = self._facts_of(number)

@@ -26,7 +26,8 @@ class RegionLag:
         self._hints = node.storage.hints
 
     def report(self) -> dict[str, Document]:
-        """For each other region: a write's `delay_ms` (null if unknown), its `hints`, and their age `hints_s`."""
+        """The lag of each other region: `delay_ms` for a write to reach it (null if unknown), the number of `hints`
+        that this node holds for it, and the age of the oldest in `hints_s`."""
         own = self._view.region
         return {region: self._about(region) for region in self._view.regions if region != own}
 

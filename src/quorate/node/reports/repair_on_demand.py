@@ -56,7 +56,8 @@ class Repair:
         run(self._pass(), lambda result: None)
 
     def status(self, reply: Callable[[dict[str, Any]], None]) -> None:
-        """Reply with `document`. During a repair the reply is delayed briefly, so a client can poll in a loop."""
+        """Reply with the repair's progress. During a repair the reply is delayed briefly, so a client can poll in a
+        loop."""
         if self._state in RUNNING:
             self._ports.scheduler.call_later(PROGRESS_MS, lambda: reply(self.document()))
         else:
@@ -120,7 +121,8 @@ class Repair:
         return True
 
     async def _compare(self, member: int) -> None:
-        """Exchange with `member` until everything shared was compared, or that proves impossible."""
+        """Run anti-entropy with `member` until all shared partitions have been compared. Gives up if the member is
+        unreachable, an exchange is aborted, or the retries run out."""
         peer = self._progress[member]
         peer.update(state="comparing", reason="", received=0, sent=0, differed=0, exchanges=0)
         for _ in range(1 + RETRIES_MAX):
@@ -147,7 +149,7 @@ class Repair:
             compared=figures.compared,
             differed=peer["differed"] + figures.differed,
             unhashed=figures.unhashed,
-            unready=figures.unhashed,  # The name of this field in the first release.
+            unready=figures.unhashed,  # The first release's name for `unhashed`, kept for compatibility.
             failed=figures.failed,
             received=received + figures.received,
             sent=sent + figures.sent,

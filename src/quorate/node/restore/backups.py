@@ -12,7 +12,7 @@ ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 """The format of a backup's id, which is the time when it began, in UTC."""
 KEEP_MAX: Final = 10_000
 PAUSE_STAGES: Final = ("DRAIN", "FREEZE", "RENEW", "END")
-"""The stages in which multi-key transactions pause while the stores are copied (`node.transactions.backup_pause`)."""
+"""The stages of pausing multi-key transactions while a backup copies the stores (`node.transactions.backup_pause`)."""
 
 
 class Backups(Protocol):
@@ -29,20 +29,25 @@ class Backups(Protocol):
         ...
 
     def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Go to one of the `PAUSE_STAGES`. The reply says whether a pause is `needed` in this cluster."""
+        """Move the pause of transactions to `stage`, one of `PAUSE_STAGES`. The reply's field `needed` says whether
+        this cluster needs a pause at all."""
         ...
 
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with the progress of the latest part: immediately if it has ended, and otherwise after a short wait."""
+        """Reply with the progress of this node's latest part. While that part is being written, the reply is delayed
+        briefly, so a client can poll in a loop."""
         ...
 
     def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Store durably that the backup `backup_id` has every acknowledged write, for `status` and the metrics."""
+        """Record on disk that the backup `backup_id` contains every acknowledged write. `quorate status` and the
+        metrics report it as the last good backup."""
         ...
 
     def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
-        """Remove the backups in `folder` that are older than the latest `keep` with every acknowledged write.
+        """Keep the latest `keep` good backups in `folder`, and remove all older backups. A good backup contains every
+        acknowledged write.
 
-        `good_id` is such a backup, which the caller has just made. The command line of 0.10 does not name it.
+        `good_id` is the good backup that the caller has just made. It is None if the caller is the command line of
+        release 0.10.
         """
         ...

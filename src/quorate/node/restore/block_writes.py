@@ -51,7 +51,8 @@ class BlockWrites:
         node.peers.dispatch.register({WriteBlock: self._on_block, BlockReply: node.peers.dispatch.on_reply})
 
     async def write(self, blocks: Mapping[int, Block], timeout_ms: int) -> dict[int, list[bytes]]:
-        """Send each member its block. For each that stored it all, returns the keys that it already had."""
+        """Send each member its block. Maps each member that stored its whole block to the keys in it that the member
+        already had."""
         members = [member for member in blocks if self._peers.usable(member)]
         replies = await together(self._written(member, blocks[member], timeout_ms) for member in members)
         stored: dict[int, list[bytes]] = {}
@@ -74,7 +75,8 @@ class BlockWrites:
             self._ports.count("expired_requests_dropped")
             return
         if message.ring_version != self._view.version and self._rings.admits(member, message, age_ms) is None:
-            return  # The request is delivered again when this node has the newer ring.
+            # This node's ring is older than the sender's. `admits` replays the request when the newer ring arrives.
+            return
         try:
             block = _decode(message.body)
         except ValueError as error:

@@ -1,4 +1,5 @@
-"""Decides whether the copies of some members together hold every acknowledged write, and so make a backup.
+"""Decides whether a backup holds every acknowledged write, although it lacks the *copies* (of the stores) of some
+members.
 
 Without fallbacks (in strict buckets, or if every member is a replica), a write is on W replicas of its partition. So
 fewer than W of those may be missing.
@@ -10,8 +11,8 @@ to the other N − 1. Fewer members than the smaller of these numbers may be mis
 A member counts as missing if it is bootstrapping, since it has lost its hints too, or if it is receiving hints: it may
 have been copied before a hint arrived, and the fallback after it was deleted.
 
-Each region acknowledges writes on its own, so the rule applies to each. During a plan it applies to the old replicas,
-which receive every write until the plan ends.
+Each region acknowledges writes on its own, so the rule applies to each. While partitions move, it applies to the old
+replicas, which receive every write until the move ends.
 """
 
 from __future__ import annotations
@@ -31,10 +32,10 @@ def uncovered_partitions(
     receiving: Collection[int] = (),
     regions: Collection[str] = (),
 ) -> int:
-    """The number of partitions in which these copies may lack an acknowledged write.
+    """The number of partitions in which a backup may lack an acknowledged write.
 
-    `copies` maps each copied member to the partitions that it was bootstrapping, and `receiving` lists those that were
-    receiving hints. If `regions` is given, only the writes that they acknowledged count.
+    `copies` maps each member in the backup to the partitions that it was still bootstrapping. `receiving` lists the
+    members that were receiving hints. If `regions` is given, only writes acknowledged in those regions count.
     """
     found = [_uncovered(metadata, region, copies, receiving) for region in regions or regions_of(metadata.ring)]
     return sum(map(any, zip(*found, strict=True)))
@@ -61,7 +62,9 @@ def _uncovered(
         for quorum in replicated:
             replicas = placements.of(partition, quorum.scheme).sides[0]
             w = quorum.before.w
-            if len(replicas) < quorum.before.n:  # In a small region, a majority of its replicas decides.
+            # A region with fewer than n replicas acknowledges a write once a majority of them have it, even if w is
+            # higher.
+            if len(replicas) < quorum.before.n:
                 w = min(w, len(replicas) // 2 + 1)
             if sum(partition in copies.get(number, everything) for number in replicas) >= w:
                 return False
@@ -71,14 +74,17 @@ def _uncovered(
 
 
 def _copies_that_stay(quorum: Quorum) -> int:
-    """The least number of nodes that keep an acknowledged write of a bucket with fallbacks."""
+    """The fewest nodes that are sure to hold an acknowledged write at any later time, in a bucket that uses
+    fallbacks."""
     return max(1, min(quorum.w // 2 + 1, quorum.n - 1))
 
 
 def straddles_conversion(parts: Collection[ClusterMetadata]) -> bool:
-    """True if a bucket left `conflicts=none` between the copies that were made under these rings.
+    """True if a bucket left `conflicts=none` while the backup was being taken. `parts` has each copied member's
+    metadata.
 
-    An undecided Paxos proposal in an earlier copy would then be merged with later writes, and could win.
+    Such a backup is unsafe: an undecided Paxos proposal in an early copy would be merged with later writes, and could
+    win.
     """
     newest = max(parts, key=lambda part: part.ring.version)
     after = newest.read_table()

@@ -1,7 +1,7 @@
-"""Turns the rows of `bucket load` into records, which are then stored like those of a restore.
+"""Turns the rows of `quorate bucket load` into records, which are then stored like those of a restore.
 
-A load writes all its records under one actor of its own, and the number of each request gives the counter. So a later
-row replaces an earlier one with the same key, in whatever order they reach a replica.
+Each load has its own actor id in the vector clocks, and derives the counter from the sequence number of the request. So
+a row in a later request replaces an earlier row with the same key, in whatever order they reach a replica.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Decides which records of a backup may be merged with what the cluster holds.
 
-A merge treats an event that a clock does not cover as a missed write. That is wrong for a key that had `conflicts=none`
-on either side, whatever its bucket has now:
+A merge keeps any version that the other record's vector clock does not cover, as a missed write. That is wrong for a
+key that had `conflicts=none` in the backup or in the cluster, whatever its bucket has now:
 
-- The backup can hold a proposal that was never decided. No later write covers it, not even a delete.
+- The backup can hold a Paxos proposal that was never decided. No later write covers it, not even a delete.
 - Such a key drops old actors from its clock (`registers.shortened`), so their overwritten values look new.
 
 Such a record is therefore never combined with another, and only replaces a version that it descends from. The restoring
@@ -28,36 +28,44 @@ from quorate.storage.element_types import Paged
 
 
 class Source(Enum):
-    """The kind of bucket that records were backed up from. The values are words of `KV.RESTORE MERGE`."""
+    """The kind of bucket that records were backed up from. The values are arguments of the command `KV.RESTORE
+    MERGE`."""
 
     WRITABLE = b"WRITABLE"
-    """An always-writable bucket."""
+    """A bucket with `conflicts=siblings` or `conflicts=lww`."""
     REGISTERS = b"REGISTERS"
-    """A `conflicts=none` bucket with another name, or of another cluster."""
+    """A `conflicts=none` bucket other than the target of the merge: it has another name, or is in another cluster."""
     OWN_REGISTERS = b"OWN-REGISTERS"
     """The same bucket that the records are merged into, from a time when it had `conflicts=none`."""
 
 
 def may_merge(record: Record, source: Source, copies: Sequence[Record], serialised: bool) -> bool:
-    """True if `record` may be merged into replicas that hold `copies`. `serialised` means `conflicts=none`."""
+    """True if the backed-up `record` may be merged into replicas that hold `copies`. `serialised` is True if the target
+    bucket has `conflicts=none`."""
     if not copies:
         return True
     held = latest(copies, _strings_synced) if serialised else reduce(_strings_synced, copies)
     if pending_of(held) is not None or _have_dropped_each_other(record, held):
         return False
     if record.clock == held.clock:
-        return True  # An earlier attempt may have reached too few replicas.
+        # The cluster already has this version. Send it again, because an earlier restore may have reached too few
+        # replicas.
+        return True
     if source is Source.OWN_REGISTERS and (not serialised or _has_changed_ttl(held)):
-        return False  # Leaving `conflicts=none` copied every decided write to all replicas, so nothing is missing.
+        # The bucket has left `conflicts=none` since the backup. That change copied every decided write to all replicas,
+        # so the backup has nothing to add.
+        return False
     if serialised or source is not Source.WRITABLE:
         return descends(record.clock, held.clock)
     return not (_may_have_forgotten(held.clock, record.clock) or _may_have_forgotten(record.clock, held.clock))
 
 
 def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
-    """True if `copies` hold elements that have expired according to `record`, and share an actor with it.
+    """True if the replicas' `copies` hold collection elements that have expired according to the backed-up `record`.
+    Only copies that share an actor with `record` count.
 
-    Restoring the record without its expired elements would delete them there, so the caller first checks `outlives`.
+    Restoring `record` without its expired elements would delete them from those replicas. So the caller first checks
+    with `outlives` whether a replica has extended their TTL.
     """
     since = key_epoch_of(record, now_ms).since
     related = [copy for copy in copies if not copy.clock.keys().isdisjoint(record.clock)]
@@ -68,7 +76,8 @@ def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> b
 
 
 def outlives(copy: Record, record: Record, now_ms: int) -> bool:
-    """True if `copy` has a longer TTL: its value is live, although it has expired according to `record`."""
+    """True if a replica's `copy` has extended the TTL: its value is live, although the backed-up `record` shows it as
+    expired."""
     found = key_epoch_of(copy, now_ms)
     if not found.lives:
         return False
@@ -77,26 +86,30 @@ def outlives(copy: Record, record: Record, now_ms: int) -> bool:
 
 
 def _strings_synced(left: Record, right: Record) -> Record:
-    """Merge two records without their elements, which might need pages."""
+    """Merge only the clocks and siblings of two records. Collection elements are left out, because merging them could
+    require reading pages from disk."""
     return sync(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
 
 
 def _have_dropped_each_other(record: Record, held: Record) -> bool:
-    """True if each record has overwritten the other's siblings, so that a merge would leave none.
+    """True if each record has overwritten the other's siblings, so that a merge would leave no value at all.
 
-    That happens if a TTL changed after the backup, and a change of `conflicts` then kept a different sibling.
+    This happens if a TTL changed after the backup, and a change of `conflicts` then kept a different sibling than the
+    restore does.
     """
     left, right = [Record(one.clock, without_losers(one.siblings)) for one in (record, held)]
     return bool(left.siblings and right.siblings) and not sync(left, right).siblings
 
 
 def _has_changed_ttl(held: Record) -> bool:
-    """True if a TTL in `held` was changed without a new version, which only an always-writable bucket does."""
+    """True if a TTL in `held` was changed without a new version. That never happens under `conflicts=none`, so the
+    bucket has had another mode."""
     return any(sibling.kind >= 2 * EXPIRY_CHANGED for sibling in held.siblings)
 
 
 def _may_have_forgotten(clock: VersionVector, other: VersionVector) -> bool:
-    """True if `clock` may have been shortened, and have dropped an actor of `other`."""
+    """True if `clock` may once have had an actor that `other` still has. A `conflicts=none` key drops old actors when
+    its vector clock grows too long."""
     if len(clock) < CLOCK_ENTRIES_MAX // 2:
         return False
     last = {member_of(actor): actor for actor in sorted(clock)}

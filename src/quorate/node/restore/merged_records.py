@@ -25,16 +25,19 @@ def merged_records(
     is_register: Callable[[bytes], bool] = lambda key: True,
     merge: Callable[[bytes, Record, Record], Record] = lambda key, left, right: sync(left, right),
 ) -> Iterator[StoredRecord]:
-    """Yield one merged record for each key of `streams`, whose keys must strictly ascend.
+    """Yield one merged record for each key of `streams`. The keys of each stream must strictly ascend.
 
-    `is_register(storage key)` is true in a `conflicts=none` bucket, where the highest ballot wins.
+    `is_register(storage key)` returns True for a key in a `conflicts=none` bucket, where the copy with the highest
+    Paxos ballot wins.
     """
     iterators = [iter(stream) for stream in streams]
-    # A heap of (key, body, stream) for the streams that are not in `current`.
+    # `current` lists the streams to read next. Each other stream's next record waits in this heap, as (key, body,
+    # stream index).
     ahead: list[tuple[bytes, bytes, int]] = []
     current = list(range(len(iterators)))
     while True:
-        # The replicas of a partition mostly have equal records. As long as they do, the heap is not needed.
+        # Fast path: replicas mostly hold identical records. While the current streams agree, yield their records
+        # without using the heap.
         for heads in zip_longest(*[iterators[number] for number in current]):
             first = heads[0]
             if first is None or heads.count(first) < len(heads) or (ahead and ahead[0][0] <= first[0]):
@@ -66,7 +69,8 @@ def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[by
 
 
 def _synced(bodies: Sequence[bytes], merge: Merge) -> bytes:
-    """Merge all copies of an always-writable key. Of any left from `conflicts=none`, only the highest ballot counts."""
+    """Merge the copies of a key whose bucket does not have `conflicts=none`. Some copies may still carry a Paxos ballot
+    from when it did. Among those, only the highest ballot counts."""
     copies = [decode_register(body) for body in bodies]
     highest = max(copy.ballot for copy in copies)
     counting = [body for body, copy in zip(bodies, copies, strict=True) if copy.ballot in (NO_BALLOT, highest)]

@@ -12,11 +12,13 @@ from quorate.node.pages.layout import are_paged, paged_in
 from quorate.node.versions.results import got
 
 Outcome = Literal["restored", "tombstones", "deleted_since", "written_since"]
-"""The result for one key. `tombstones` means that it was deleted in the backup, or has expired."""
+"""The result of restoring one key. `tombstones` means that the key was already deleted in the backup, or has expired
+since."""
 
 
 def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
-    """A key counts as restored if readers see at least one of the backup's values, elements or increments."""
+    """Classify a key by comparing its backed-up `record` with `found`, a read after the restore. It counts as restored
+    if readers see at least one of the backup's values, elements or increments."""
     backed_up = got(record, 0, now_ms)
     if not backed_up.found:
         return "tombstones"
@@ -24,7 +26,9 @@ def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
         return "deleted_since"
     if backed_up.collection is not None:
         elements = () if found.collection is None else found.collection.elements
-        if are_paged(elements) or backed_up.collection.is_paged:  # Comparing the members would read every page.
+        # For a large collection, compare only the actors that wrote it. Comparing its members would read every page
+        # from disk.
+        if are_paged(elements) or backed_up.collection.is_paged:
             shown = not _writers(elements).isdisjoint(_writers(backed_up.collection.elements))
         else:
             shown = not {element.dot for element in elements}.isdisjoint(
@@ -32,7 +36,8 @@ def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
             )
     else:
         shown = any(one.value == other.value for one in backed_up.siblings for other in found.siblings)
-        if _is_counter(backed_up) and _is_counter(found):  # Clients may have incremented it since.
+        # Later increments change a counter's value, so also accept a clock that descends from the backup's.
+        if _is_counter(backed_up) and _is_counter(found):
             shown = shown or descends(found.context.clock, record.clock)
     return "restored" if shown else "written_since"
 

@@ -7,8 +7,9 @@ member (`block_writes`), except with large collections or several regions.
 A merge into a bucket that may hold keys first reads each key's copies, and leaves out the records that must not be
 combined with them (`node.restore.merged_backups`).
 
-Before the first batch, every member moves to actor epochs above those in the backup (`begin`). The backed-up cluster
-had the same member numbers, and a shared actor would make two different writes look like one.
+Before the first batch, every member switches to new actor ids, above those in the backup's vector clocks (`begin`,
+`dynamo.versions.epochs`). The backed-up cluster had the same member numbers, and a shared actor would make two
+different writes look like one.
 """
 
 from __future__ import annotations
@@ -59,11 +60,13 @@ WRITE_TIMEOUT_MS: Final = 5_000
 READS_AT_ONCE: Final = 32
 READ_ATTEMPTS_MAX: Final = 4
 EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
-"""How far the actors in a backup, whose epochs derive from the time, may be ahead of this node's clock: one year."""
+"""An actor id encodes the time when it was created. A restore is refused if the backup has one that is more than a year
+ahead of this node's clock."""
 _PLAIN_RECORD: Final = 0x93
 """The first byte of an encoded record that lacks the extra fields of a `conflicts=none` key."""
 _ANSWERS: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
-"""The statuses that count as a replica's answer. One that has lost records counts too: the restore may refill it."""
+"""The reply statuses that count as an answer from a replica. A replica with missing or damaged records counts too,
+because the restore may be meant to refill it."""
 _BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
 
 
@@ -107,7 +110,8 @@ class Restoring:
         return Admin({"empty": not found, **self._bucket_states()})
 
     def _bucket_states(self) -> dict[str, Any]:
-        """The facts that a merge needs to skip buckets that are read-only, or were replaced after the backup."""
+        """The cluster state that `quorate restore` needs before it merges a backup, for example to skip buckets that
+        are read-only or were replaced after the backup."""
         metadata = self._view.metadata
         table = metadata.bucket_epochs
         stamps = self._storage.stamps.stamps
@@ -185,7 +189,8 @@ class Restoring:
         return await self._send(writes, sent)
 
     async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
-        """Remove the expired elements that dropping siblings would make visible again. False if that fails."""
+        """Remove expired collection elements that would reappear once a record's extra siblings are dropped
+        (`node.buckets.revived_elements`). False if that fails."""
         for write in writes:
             if write.reviving is not None:
                 record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)
@@ -195,7 +200,8 @@ class Restoring:
         return True
 
     async def _send(self, writes: list[_Restored], sent: list[_Restored]) -> Admin | Failure:
-        """Store the records in `sent`, and count the outcomes of all `writes`."""
+        """Send the records in `sent` to their replicas. The reply counts the outcomes of all `writes`, including those
+        that were not sent."""
         table = self._view.bucket_epochs
         if self._sends_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
             stored = await self._stored_in_blocks(sent)
@@ -203,14 +209,16 @@ class Restoring:
             stored = await together(Wait(partial(run, self._stored(write))) for write in sent)
         if all(stored):
             counted = await self._counted(writes)
-            # Only `bucket load` needs to know how many records have missed a replica.
+            # Count the records that some replica has missed. Only `bucket load` needs this, and it writes to contents
+            # that are not live yet.
             missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])
             return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
 
     async def _mergeable(self, writes: list[_Restored], source: Source, now_ms: int) -> list[_Restored] | None:
-        """The `writes` that may be merged. None if too few replicas answer, or the ring has changed."""
+        """Read the replicas' copies of each key, and return the `writes` that may be merged with them. None if too few
+        replicas answer, or the ring has changed."""
         version = self._view.version
         found: list[_Restored] = []
         for first in range(0, len(writes), READS_AT_ONCE):
@@ -231,7 +239,8 @@ class Restoring:
         return found
 
     async def _spare_live_elements(self, write: _Restored, copies: list[Record], version: int, now_ms: int) -> bool:
-        """Keep the expired elements of `write` if they are live on any replica. False unless all replicas answer."""
+        """Cancel the removal of the expired elements in `write` if a replica has extended their TTL. False if that
+        cannot be decided, because some replica did not answer."""
         record = write.reviving
         if record is None or not holds_expired_of(record, copies, now_ms):
             return True
@@ -243,12 +252,14 @@ class Restoring:
         return all(member in replies and replies[member].status in _ANSWERS for member in others)
 
     def _asked_for_copies(self, write: _Restored, version: int, members: Sequence[int]) -> Wait[Any]:
-        """Read the replicas' copies directly. A get could delete a key as expired, although the backup extends it."""
+        """Read the key's record directly from `members`. A normal get could delete the key as expired, although the
+        backup has a longer TTL for it."""
         others = [member for member in members if self._peers.usable(member)]
         return self._streamer.fetch(others, write.key, version, _timeout_ms(len(write.body)))
 
     def _copies(self, write: _Restored, replies: dict[int, Any]) -> list[Record] | None:
-        """The replicas' records of a key. None if the replicas that did not answer could have acknowledged a write."""
+        """Decode the replicas' records of a key, including this node's. None if the replicas that did not answer form a
+        write quorum, since they could hold an acknowledged write that the others lack."""
         bodies: dict[int, bytes] = {member: one.body for member, one in replies.items() if one.status in _ANSWERS}
         try:
             if write.placement.stores:
@@ -286,9 +297,10 @@ class Restoring:
         return stored
 
     def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_Restored]) -> None:
-        """Store the pages of large collections, which precede their records, until the replicas have fetched them.
+        """Store the pages (separately stored parts) of large collections, and keep them until the replicas have fetched
+        them.
 
-        Raises `StorageError`, `msgspec.DecodeError`.
+        In a backup, pages come before the record that refers to them. Raises `StorageError`, `msgspec.DecodeError`.
         """
         pages = self._storage.pages
         for bucket, key, encoded in records:
@@ -352,7 +364,7 @@ def _readable(body: bytes) -> Record | None:
     try:
         return decode_register(body) if body else None
     except msgspec.DecodeError:
-        return None  # The next write replaces it.
+        return None  # Treat an undecodable copy as absent. The next write to the key replaces it.
 
 
 def _timeout_ms(size_bytes: int) -> int:
@@ -370,10 +382,12 @@ class _Restored:
         record = decode_record(body)
         trace = trace_in(body)
         if body[0] != _PLAIN_RECORD and (decode_register(body).ballot != NO_BALLOT or trace):
-            body = encode_record(record)  # Ballots mean nothing outside the cluster that issued them.
+            # Strip the Paxos ballot, which means nothing outside the cluster that issued it.
+            body = encode_record(record)
         self.bucket: BucketView = view.bucket(name)
         self.reviving: Record | None = None
-        """The record with all its siblings, if keeping only the winner would revive expired elements; else None."""
+        """The record with all its siblings, if dropping all but the latest would make expired collection elements
+        reappear. Those elements must then be removed before it is sent. Otherwise None."""
         bucket = self.bucket
         if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
             kept = settled(record, "siblings", now_ms)
@@ -391,7 +405,8 @@ class _Restored:
         self.is_missed = False
         """True if some replica has not confirmed the batch that held this record."""
         self.is_new = False
-        """True if no replica held the key before, so that nothing can hide the record."""
+        """True if no replica held the key before. No newer write can then hide the record, so it need not be read
+        back."""
 
     def _resolved(self, record: Record) -> Record:
         return resolve_last_write_wins(record) if self.bucket.last_write_wins else record
@@ -403,7 +418,8 @@ class _Restored:
         self.is_paged = is_paged(self.record)
 
     def is_on_enough(self, members: Sequence[int]) -> bool:
-        """True if `members` include a write quorum of both the old and the new replicas, or all in a smaller region."""
+        """True if `members` include a write quorum for this key. During a ring change, both the old and the new
+        replicas need one. If there are fewer replicas than w, all of them are needed."""
         sides = self.placement.sides or (self.placement.write_replicas,)
         needed = self.bucket.needed(self.bucket.w, self.placement)
         return all(

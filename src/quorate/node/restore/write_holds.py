@@ -26,7 +26,8 @@ WAIT_MS_MAX: Final = 20_000
 _HELD: Final = Failure("unavailable", "a backup is being restored; try again when it is loaded", [], 1_000)
 _BEHIND: Final = Failure("overloaded", "this node's disk is behind with its writes", [], 100)
 _DISK: Final = b":"
-"""The name of the hold for a slow disk. No bucket can have this name."""
+"""The key in `WriteHolds.until_ms` for the hold caused by a slow disk. It is not a valid bucket name, so it cannot
+collide with one."""
 
 Reply = Callable[[Any], None]
 Put = Callable[[PutRequest, Reply], None]
@@ -38,7 +39,8 @@ class WriteHolds:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.until_ms: dict[bytes, float] = {}
-        """Bucket (empty: all) → when its hold ends. The dict is usually empty, so most writes check nothing else."""
+        """Maps a bucket to the monotonic time at which its hold ends. The empty name stands for all buckets. The dict
+        is usually empty, so most writes need only that one check."""
         self._waiting: deque[tuple[float, Put, PutRequest, Reply]] = deque()
         self._waiting_bytes = 0
 
@@ -53,7 +55,8 @@ class WriteHolds:
         return True
 
     def slow_down(self, behind: bool) -> None:
-        """Set whether the disk is behind. Call it regularly: it also starts waiting writes, or refuses late ones."""
+        """Set whether the disk is behind. Call this regularly: it also starts the queued writes once the disk has
+        caught up, and refuses those that have waited too long."""
         if behind:
             self.until_ms[_DISK] = float("inf")
         else:
@@ -67,7 +70,8 @@ class WriteHolds:
                 put(request, reply)
 
     def delays(self, put: Put, request: PutRequest, reply: Reply) -> bool:
-        """True if the write was queued to wait for the disk. Retries and steps of transactions never are."""
+        """Queue the write if the disk is behind, and return True if it was queued. Retries, steps of transactions and
+        writes with their own deadline are never queued."""
         if request.timeout_ms or request.operation or request.step is not None or request.delivery is not None:
             return False
         has_room = len(self._waiting) < WAITING_MAX and self._waiting_bytes < WAITING_BYTES_MAX
@@ -84,7 +88,7 @@ class WriteHolds:
         return _BEHIND if _DISK in self.until_ms else None
 
     def holds_any(self, buckets: Sequence[bytes]) -> bool:
-        """True if a restore holds any of `buckets`. The empty name stands for all buckets."""
+        """True if a restore is blocking writes to any of `buckets`. The empty name stands for all buckets."""
         self._expire()
         held = self.until_ms.keys() - {_DISK}
         return any(name in held or b"" in held or (held and not name) for name in buckets)

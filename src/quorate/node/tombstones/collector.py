@@ -1,11 +1,13 @@
 """Garbage-collects tombstones and expired values. `node.tombstones.rules` says why the protocol is safe.
 
-A key's first replica leads, with batches of records that its background scan (`sweep`) found dead before a cut-off
-time, the *horizon*. A *stamp* identifies each batch (`stamps`).
+A key's first replica leads the removal (a *collection*). Its background scan, the *sweep*, proposes batches of records
+that were *dead* (deleted or expired) before a cut-off time, the *horizon*. Each batch has an ascending id, its *stamp*
+(`stamps`).
 
-1. It asks every member to confirm, after an fsync, that it has no older copy. A confirmed batch is a *proof*.
-2. It waits `collect_quiet_ms`, so that messages in flight expire, and asks again. A member confirms only if it has run
-   for all that time, and records the stamp.
+1. First round: the leader asks every member to confirm, after an fsync, that it has no older copy. A confirmed batch is
+   a *proof*.
+2. Second round: the leader waits `collect_quiet_ms`, so that messages in flight expire, and asks again. A member
+   confirms only if it has run for all that time, and records the stamp.
 3. All replicas remove what is dead from each record that has not changed.
 
 Many batches run concurrently, so the wait does not limit the rate. After a restart, the sweep proposes them again.
@@ -83,7 +85,8 @@ class TombstoneCollector:
     """Leads the collection of this node's batches, and answers `CollectAsk` and `Collect` from other members."""
 
     def __init__(self, node: NodeContext, guests: Callable[[], bool]) -> None:
-        """`guests()` is true while a former member is connected, and may still hand over records."""
+        """`guests()` returns True while a node that has left the cluster is still connected, and so may hand over old
+        records."""
         self._ports = node.ports
         self._read_only_mode = node.read_only_mode
         self._view = node.view
@@ -97,9 +100,10 @@ class TombstoneCollector:
         self._requests = FairShare(node.ports)
         self._maturing = False
         self._stuck = self._stuck_in_last_pass = 0
-        """The number of overdue records that the members did not confirm, in this pass of the sweep and in the last."""
+        """How many records are overdue for removal because some member did not confirm: in the current pass of the
+        sweep, and in the previous one."""
         self._confirmed_ms: OrderedDict[tuple[int, int], float] = OrderedDict()
-        """(leading member, stamp) → when this node confirmed the first round, on the monotonic clock."""
+        """Maps (leading member, stamp) to the monotonic time at which this node confirmed that batch's first round."""
         self._prevented_by: list[int] = []
         """The members that did not confirm the last attempted collection."""
         dispatch = node.peers.dispatch
@@ -110,17 +114,20 @@ class TombstoneCollector:
         self._requests.clear()
 
     def horizon_ms(self) -> int:
-        """The Unix milliseconds before which a sibling must have been deleted or have expired to be removed.
+        """The cut-off time in Unix milliseconds: only siblings that were deleted or expired before it may be removed.
 
-        It is at least `collect_quiet_ms` ago, so no write that is in flight during the first round can qualify.
+        It is at least `collect_quiet_ms` in the past, so a write that is still in flight during the first round is too
+        recent to be removed.
         """
         options = self._ports.options
         return self._ports.clock.wall_ms() - max(options.grace_ms, options.collect_quiet_ms)
 
     def forget_proofs(self) -> None:
-        """Drop all batches that await their second round, because a member has restarted and would refuse it.
+        """Drop all batches that await their second round. Call this when a member has restarted, since it would refuse
+        them.
 
-        The others would otherwise record a removal that never happens, and a restored member would think it missed it.
+        If the round ran anyway, the other members would record a removal that never happens. A member restored from a
+        backup would then conclude that it had missed that removal.
         """
         self._stuck += self.waiting.overdue
         self.waiting = WaitingProofs()
@@ -130,7 +137,8 @@ class TombstoneCollector:
         return self.waiting.overdue + max(self._stuck, self._stuck_in_last_pass)
 
     def on_pass_ended(self) -> None:
-        """Call this after each pass of the sweep, which has proposed the unconfirmed records again."""
+        """Call this after each pass of the sweep. It restarts the count of unconfirmed records, because every pass
+        proposes them again."""
         self._stuck_in_last_pass, self._stuck = self._stuck, 0
 
     def waits_for(self) -> list[int]:
@@ -140,7 +148,8 @@ class TombstoneCollector:
     # --- the first replica ---
 
     def waiting_between(self, lowest: bytes, highest: bytes) -> set[int]:
-        """The digests of records between these storage keys that await their second round, and need no new proposal."""
+        """The digests of the records between these storage keys that await their second round. The sweep need not
+        propose them again."""
         return self.waiting.digests_between(lowest, highest, self._view.version)
 
     async def propose(self, batch: Batch) -> None:
@@ -153,7 +162,8 @@ class TombstoneCollector:
         self._first_questions.start(self._prove(batch))
 
     def _has_room(self) -> bool:
-        """True if this node may start another batch. Each member remembers all batches, so they share one limit."""
+        """True if this node may start another batch. Every member must remember the batches of all leaders, so each
+        leader gets an equal share of that limit."""
         share = max(1, COLLECT_PROOFS_REMEMBERED_MAX // (1 + len(self._view.other_numbers)))
         batches = len(self.waiting) + self._first_questions.count + self._second_questions.count
         return batches < share and self.waiting.size_bytes < COLLECT_WAITING_BYTES_MAX
@@ -161,7 +171,8 @@ class TombstoneCollector:
     async def _prove(self, batch: Batch) -> None:
         horizon_ms = self.horizon_ms()
         stamp = self._new_stamp(partitions_of(batch.entries), horizon_ms)
-        # If the clock was set back since the sweep looked, the records may not be dead by this horizon.
+        # `whole` claims that the records are entirely dead. Drop the claim if the clock was set back after the sweep
+        # checked them, because the horizon is now earlier.
         whole = batch.whole and batch.horizon_ms <= horizon_ms
         terms = Terms(self._view.version, horizon_ms, stamp, whole)
         try:
@@ -179,7 +190,7 @@ class TombstoneCollector:
         self._ports.scheduler.call_later(quiet_ms, self._mature)
 
     def _new_stamp(self, partitions: list[int], horizon_ms: int) -> int:
-        """A stamp that no batch of this node has yet. Several batches may begin in the same millisecond."""
+        """Choose a stamp that none of this node's batches uses, even if several begin in the same millisecond."""
         stamp = self._storage.stamps.next_stamp(partitions, self._view.ring.last_number, horizon_ms)
         while (self._ports.number, stamp) in self._confirmed_ms:
             stamp += 1
@@ -225,7 +236,8 @@ class TombstoneCollector:
         while self._is_due():
             await admission(self._ports, self._load.background, 1)
             await self._second_questions.room()
-            self._ports.scheduler.call_soon(self._collect_oldest)  # An error in one batch must not end this loop.
+            # Start the batch in its own callback, so that an exception in it cannot end this loop.
+            self._ports.scheduler.call_soon(self._collect_oldest)
             await pause(self._ports, 0)
         self._maturing = False
 
@@ -279,7 +291,8 @@ class TombstoneCollector:
         self._requests.add(self._obey, member, message, age_ms)
 
     def _answer(self, member: int, message: CollectAsk, age_ms: float) -> None:
-        """Answer a `CollectAsk`. A confirmation waits for an fsync, or a power failure could undo what it confirms."""
+        """Answer a `CollectAsk`. A confirmation is sent only after an fsync, because a power failure could otherwise
+        bring back an older copy."""
         if not self._admits(member, message, age_ms):
             return
         try:
@@ -296,7 +309,8 @@ class TombstoneCollector:
         self._storage.commits.wait(True, synced, None)
 
     def _consider(self, member: int, message: CollectAsk) -> CollectReply:
-        """This node's answer to a `CollectAsk`. It counts only after an fsync. Raises `StorageError`."""
+        """Compute this node's answer to a `CollectAsk`. The caller must fsync before it uses the answer. Raises
+        `StorageError`."""
         partitions, stamp = partitions_of(message.entries), message.stamp
         now_ms = self._ports.clock.monotonic_ms()
         if self._guests():
@@ -341,7 +355,8 @@ class TombstoneCollector:
         self._storage.commits.wait(False, written, None)
 
     def _admits(self, member: int, message: CollectAsk | Collect, age_ms: float) -> bool:
-        """True if the request may be processed. Otherwise it has been refused or dropped here."""
+        """True if the request may be processed. If False, this method has already sent a refusal, or the request has
+        expired and needs no reply."""
         if message.remaining_ms <= age_ms:
             self._ports.count("expired_requests_dropped")
             return False
@@ -353,7 +368,7 @@ class TombstoneCollector:
         elif self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
             status = Status.OVERLOADED
         elif message.horizon_ms > self.horizon_ms() + self._ports.options.clock_skew_max_ms:
-            # The horizon is too late by this node's clock, and either of the two clocks may be wrong.
+            # Refuse: the sender's horizon is well ahead of this node's, so one of the two clocks is wrong.
             self._ports.count("collections_refused_by_clock")
             status = Status.NOT_READY
         if status != Status.OK:
@@ -364,8 +379,8 @@ class TombstoneCollector:
     def _confirmable(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
         """The indexes of the `entries` of which this node has no older copy. Raises `StorageError`.
 
-        A replica must hold exactly that record, with something to collect, and any other member no record. Neither may
-        hold a hint.
+        If this node is a replica of the key, it must hold exactly the listed record, and part of that record must be
+        dead. Otherwise it must hold no record of the key. In both cases it must hold no hint for the key.
         """
         places: list[int] = []
         for bucket, replicas, run_of_places in self._runs(entries):
@@ -382,7 +397,8 @@ class TombstoneCollector:
         return [place for place in places if not hints.holds(entries[place][0])]
 
     def _remove(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
-        """Remove what is dead from the unchanged `entries`, and return their indexes. Raises `StorageError`."""
+        """Remove the dead siblings from each listed record that still has its listed digest. Returns the indexes of
+        those records. Raises `StorageError`."""
         done: list[int] = []
         remove = self._storage.records.remove_read
         for bucket, replicas, run_of_places in self._runs(entries):
@@ -390,7 +406,7 @@ class TombstoneCollector:
                 continue
             found = self._unchanged(entries, run_of_places, bucket)
             if whole and not bucket.serialised:
-                # A key that is listed twice must be removed from the hash tree only once.
+                # Deduplicate by key: removing a key twice would corrupt the hash tree.
                 for key, (place, stored) in {entries[one[0]][0]: one for one in found}.items():
                     remove(key, stored, no_waiter, None)
                     done.append(place)
@@ -401,7 +417,8 @@ class TombstoneCollector:
         return done
 
     def _shrink(self, key: bytes, stored: Stored, bucket: BucketView, horizon_ms: int) -> bool:
-        """Remove what is dead from one record. False if nothing is."""
+        """Remove the dead siblings from one record, or the whole record if nothing in it is live. False if nothing was
+        removed."""
         record, storage = _decoded(stored), self._storage
         if record is None:
             return False
@@ -428,7 +445,8 @@ class TombstoneCollector:
             first = end
 
     def _unchanged(self, entries: Sequence[Entry], places: range, bucket: BucketView) -> list[tuple[int, Stored]]:
-        """The records at these indexes that are intact, have the listed digest, and that no transaction needs."""
+        """Read the `entries` at the indexes `places`, and return (index, record) for each that still has its listed
+        digest. Damaged records, and records that an open transaction needs, are left out."""
         read = self._storage.records.read_many([entries[place][0] for place in places])
         found = [(place, one) for place, one in zip(places, read, strict=True) if one and one[0] == entries[place][1]]
         return [one for one in found if pending_in(one[1][2]) is None] if bucket.serialised else found

@@ -20,7 +20,8 @@ class HeldKeys:
     """Handles `HoldsAsk`."""
 
     def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
-        """`meet(stamps)` is called when a request reveals a removal of tombstones that this store may have missed."""
+        """`meet(stamps)` is `MissedCollections.meet`. It is called when a request names a removal of tombstones, to
+        check whether this store has missed that removal too."""
         self._ports = node.ports
         self._read_only_mode = node.read_only_mode
         self._view = node.view
@@ -62,17 +63,19 @@ class HeldKeys:
             return
 
         def synced(_: object, durable: bool) -> None:
-            # The peer may delete what this reply lists, so it must survive a power failure here.
+            # Reply only after the fsync: the peer may delete its own copies of the listed records, so ours must be
+            # durable.
             status = Status.OK if durable else Status.FENCED
             self._ports.transport.send(member, HoldsReply(message.id, status, places if durable else []))
 
         self._storage.commits.wait(True, synced, None)
 
     def _can_tell(self, partition: int, strictly: bool) -> bool:
-        """True if this node can answer for a partition. With `strictly`, the peer will remove what is not held here.
+        """True if this node's answer for `partition` can be trusted. `strictly` means that the peer was restored from a
+        backup, and will delete each old record that no replica holds.
 
-        That is safe even during a bootstrap, if this store has missed no removal of tombstones: it then lacks only
-        newer records. A new disk counts as having missed every removal.
+        A bootstrapping node may answer such a peer if it has missed no removal of tombstones, because it then lacks
+        only newer records. A new disk counts as having missed every removal.
         """
         return partition not in (self._storage.stamps.missed if strictly else self._bootstrap.held_back)
 

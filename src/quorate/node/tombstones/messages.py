@@ -25,7 +25,8 @@ Places = Annotated[list[Small], Meta(max_length=max(COLLECT_ENTRIES_MAX, HOLDS_E
 
 
 def check_stamp(checks: Checks, stamp: int) -> None:
-    """Reject a stamp with an impossible time or member. No later stamp could exceed it, so removals would stop."""
+    """Reject a stamp whose time or member number is impossibly high. Stamps must ascend, so accepting one would block
+    all later removals."""
     checks.time(time_of(stamp))
     checks.member(number_of(stamp))
 
@@ -35,7 +36,8 @@ class CollectReply(PeerReply, frozen=True, tag=26):
 
     places: Places
     latest_ms: Count = 0
-    """If the request's stamp was too early, the latest stamp time that the member knows in these partitions."""
+    """Set if the member refused the request's stamp as too early: the time of the latest stamp that it has seen in
+    these partitions. The sender then chooses a later stamp."""
 
     def check(self, checks: Checks) -> None:
         checks.time(self.latest_ms)
@@ -67,7 +69,8 @@ class CollectAsk(PeerRequest, frozen=True, tag=24):
     stamp: Hash
     """Identifies this removal."""
     again: bool
-    """True in the second round, which follows `collect_quiet_ms` after all members have confirmed the first."""
+    """True in the second round of confirmations, which begins `collect_quiet_ms` after all members have confirmed the
+    first."""
     whole: bool = False
     """True if the sender found nothing live in any record. A replica with the same digest need not decode it."""
 
@@ -79,9 +82,10 @@ class CollectAsk(PeerRequest, frozen=True, tag=24):
 
 
 class HoldsReply(PeerReply, frozen=True, tag=47):
-    """Lists the indexes of the `entries` that this replica holds with exactly that digest.
+    """Lists the indexes of the request's `entries` that this replica holds with exactly the listed digest.
 
-    `NOT_READY` means that its store was restored from a backup too. `confirmed` is then its latest confirmed stamp.
+    The status `NOT_READY` means that this replica cannot answer, because it was itself restored from a backup.
+    `confirmed` is then the stamp of the latest removal that it has agreed to.
     """
 
     places: Places
@@ -92,9 +96,10 @@ class HoldsReply(PeerReply, frozen=True, tag=47):
 
 
 class HoldsAsk(PeerRequest, frozen=True, tag=46):
-    """Asks a replica which of some records, given as (storage key, digest), it holds on disk.
+    """Asks a replica which of the `entries`, given as (storage key, digest), it holds on disk.
 
-    A nonzero `stamp` names a removal that the sender has missed. The sender will remove what no replica holds.
+    A nonzero `stamp` means that the sender was restored from a backup and has missed that removal of tombstones. The
+    sender will then delete each listed record that no replica holds.
     """
 
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=HOLDS_ENTRIES_MAX)]

@@ -1,7 +1,8 @@
 """Cleans a store that was restored from a backup, and so missed a garbage collection (*collection*) of tombstones.
 
 Its old values could bring deleted keys back. A store that was only down or cut off misses nothing, because collection
-waits for every member. A restored one finds out by comparing *stamps* on connecting (`stamps`). For each partition:
+waits for every member. A restored one finds out by comparing *stamps*, the ascending ids of collections, when it
+connects (`stamps`). For each partition:
 
 1. It *holds the partition back*: it neither serves, accepts nor sends its records.
 2. If this process has already met peers, one of them may have been restored too. It notifies them, and waits for
@@ -73,18 +74,22 @@ class MissedCollections:
         self._bootstrap = node.bootstrap
         self._introductions = introductions
         self._has_met = False
-        """True once this process has met a peer. Until then, no old version can be in memory or in flight."""
+        """True once this process has connected to a peer. Before that, it cannot have sent old records to any node, so
+        cleaning need not wait."""
         self._due_ms = 0.0
         self._rings: dict[int, int] = {}
-        """Peer → its ring version. An older ring may not name all replicas of a key."""
+        """Each peer's ring version. Cleaning waits until this node has the newest ring, because an older one may not
+        list all replicas of a key."""
         self._running = False
         self._eldest: dict[int, bool] = {}
-        """The partitions in which this node keeps its records, because all other replicas have missed more."""
+        """The partitions in which all replicas were restored, and no other has a newer backup than this node. It keeps
+        its records there, and needs no bootstrap."""
         self._properties = node.view.metadata.read_table().all_properties()
         """The properties of the buckets in the previous ring."""
         self._version = node.view.version
         self._missed_conversion = False
-        """True if this store has missed either of the two changes to buckets that the module describes."""
+        """True if this store may have missed a bucket leaving `conflicts=none`, or the ring forgetting a deleted
+        bucket. All partitions must then be cleaned."""
         self._missed_plan = False
         self._missed_freeing = False
 
@@ -98,7 +103,8 @@ class MissedCollections:
         self._hold_back(list(missed))
 
     def on_ring(self) -> None:
-        """Hold back all partitions if the new ring shows a change of buckets that this store may have missed."""
+        """Take all partitions out of service if the new ring shows that this store may have missed a change of
+        `conflicts`, or the ring forgetting a deleted bucket."""
         before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
         converted = _leaves_none(before, self._properties) and self._may_be_older()
         version, self._version = self._version, self._view.version
@@ -137,7 +143,8 @@ class MissedCollections:
         self.meet(state.stamps)
 
     def meet(self, stamps: Mapping[int, Stamps]) -> None:
-        """Merge a peer's stamps, and hold back the partitions with a missed collection. Raises `StorageError`."""
+        """Merge a peer's stamps. Take each partition out of service in which they show that this store has missed a
+        collection. Raises `StorageError`."""
         now_ms = self._ports.clock.monotonic_ms()
         holds_nothing = self._storage.trees.empty() and not self._storage.hints.by_replica
         news = self._storage.stamps.meet(stamps, 0 if holds_nothing else self._ports.number)
@@ -170,7 +177,7 @@ class MissedCollections:
             run(self._until_caught_up(), lambda _: None)
 
     def _refuses(self, member: int, message: Read | Write | PartialWrite | HintedRead | HintedWrite) -> bool:
-        """Refuse a request if its partition is held back. True if it was refused."""
+        """Refuse a peer's request if its partition is out of service for cleaning. True if it was refused."""
         if int.from_bytes(message.key[:2], "big") not in self._bootstrap.held_back:
             return False
         kind = ReadReply if isinstance(message, Read | HintedRead) else WriteReply
@@ -186,14 +193,16 @@ class MissedCollections:
         self._running = False
 
     async def _look(self) -> None:
-        """Remove the old copies of each held-back partition whose other replicas can answer now."""
+        """Try to clean each partition that is out of service, and return the cleaned ones to service."""
         try:
             for partition in list(self._bootstrap.held_back):
                 if await self._without_old_copies(partition):
                     self._release(partition)
             self._catch_up()
             if self._missed_conversion and not self._bootstrap.held_back:
-                self._storage.commits.put_meta(CONVERSION_KEY, None)  # This is queued after the removals.
+                # Clear the flag through the commit queue, so that it cannot reach the disk before the removals of the
+                # old records.
+                self._storage.commits.put_meta(CONVERSION_KEY, None)
                 if self._missed_freeing:
                     self._storage.commits.put_meta(FREEING_KEY, None)
                 if self._missed_plan:
@@ -204,7 +213,7 @@ class MissedCollections:
             log.error("old copies could not be looked for: %s", error)
 
     def _release(self, partition: int) -> None:
-        """Return a partition to service, now that it has no old copies."""
+        """Return a partition to service after it has been cleaned."""
         self._bootstrap.release(partition)
         if self._eldest.pop(partition, False):
             self._bootstrap.finish(partition)
@@ -212,7 +221,8 @@ class MissedCollections:
             self._peers.dispatch.unscreen()
 
     def _catch_up(self) -> None:
-        """Update the stamps of the partitions that are neither held back nor bootstrapping any more."""
+        """Record that a partition no longer misses any collection, once it has been cleaned and has finished
+        bootstrapping."""
         done = [
             p
             for p in self._storage.stamps.missed
@@ -251,7 +261,7 @@ class MissedCollections:
                 return True
             return may_be_collected(decode_record(body), self._storage.stamps.missed.get(key[0] << 8 | key[1], 0))
         except msgspec.DecodeError:
-            return False  # The background scan (`sweep`) logs it.
+            return False  # Keep the undecodable record. The periodic scan of all records (`sweep`) logs it.
 
     def _has_old_ballot(self, key: bytes, ballot: Ballot) -> bool:
         precedes_plan = self._missed_plan and ballot.ring_version < (self._view.metadata.last_conversion or 0)
@@ -276,7 +286,8 @@ class MissedCollections:
     async def _kept(
         self, partition: int, replicas: tuple[int, ...], entries: list[tuple[bytes, int]], version: int
     ) -> frozenset[int] | None:
-        """The indexes of the `entries` that must stay. None if no replica can answer now."""
+        """Ask the other replicas about `entries`, and return the indexes of those that this node must keep. None if no
+        replica can answer now."""
         stamp = self._storage.stamps.missed.get(partition, 0)
         others = [member for member in replicas if member != self._ports.number]
         found = await self._streamer.ask_holders(others, entries, version, COLLECT_TIMEOUT_MS, stamp)

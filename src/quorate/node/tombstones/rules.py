@@ -78,7 +78,8 @@ def dead_since_ms(sibling: Sibling) -> int:
 def collectable(record: Record, horizon_ms: int) -> bool:
     """True if anything in `record` has been dead since before `horizon_ms`.
 
-    A record without siblings counts as dead. It can arise if a bucket changes to last-write-wins during a collection.
+    A record without any siblings counts as dead. Such a record can arise if its bucket changes to last-write-wins while
+    tombstones are being removed.
     """
     if record.elements:
         return collected(record, horizon_ms) is not record
@@ -91,14 +92,15 @@ def collectable(record: Record, horizon_ms: int) -> bool:
 
 
 def _dead_since_each(siblings: list[Sibling]) -> list[int]:
-    """The time from which each sibling is dead.
+    """The time from which each sibling is dead, in Unix milliseconds.
 
-    A sibling that another one hides from readers dies with it at the latest, or it would reappear. The loser of
-    last-write-wins is dead from when the winner was written.
+    If sibling A hides sibling B from readers, B dies no later than A. Otherwise B would reappear when A is removed. A
+    sibling that loses under last-write-wins is dead from the time when the winner was written.
     """
     if len(siblings) == 1:
         return [dead_since_ms(siblings[0])]
-    as_read = {one.dot: one for one in live_siblings(Record({}, siblings), 0)}  # A later write may shorten a TTL.
+    # Use each sibling's expiry as readers see it, because a later write may have shortened the stored TTL.
+    as_read = {one.dot: one for one in live_siblings(Record({}, siblings), 0)}
     shown = [as_read.get(one.dot, one) for one in representatives(siblings)]
     found = []
     for sibling, other in zip(siblings, shown, strict=True):
@@ -108,9 +110,9 @@ def _dead_since_each(siblings: list[Sibling]) -> list[int]:
 
 
 def may_be_collected(record: Record, stamp: int) -> bool:
-    """True if the removal identified by `stamp` may have taken `record`, or a newer version, from the other replicas.
+    """True if the garbage collection with the id `stamp` may have removed this key from the other replicas.
 
-    That is impossible if the record has an event from after the stamp's time (`stamps`).
+    A stamp contains a time (`stamps`). A record that was written at or after that time is too new to be affected.
     """
     return context_of(record).time >> LOGICAL_BITS < time_of(stamp)
 
@@ -118,8 +120,9 @@ def may_be_collected(record: Record, stamp: int) -> bool:
 def collected(record: Record, horizon_ms: int) -> Record | None:
     """`record` without what died before `horizon_ms`. None if nothing is left, and `record` itself if nothing died.
 
-    Elements go only with the whole record, because another replica may know of a longer TTL. So do strings that share
-    that TTL (`node.expiry.key_epochs`). Only trees of counter resets go earlier.
+    The elements of a set, hash or counter are removed only with the whole record, because another replica may know of a
+    longer TTL. The same holds for siblings that share the elements' TTL (`node.expiry.key_epochs`). The only elements
+    removed earlier are old counter resets (`node.pages.reset_trees`).
     """
     if len(record.siblings) == 1 and not record.elements:
         return None if dead_since_ms(record.siblings[0]) < horizon_ms else record

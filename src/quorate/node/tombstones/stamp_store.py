@@ -24,7 +24,7 @@ PREFIX: Final = b"stamps "
 
 
 class StampStore(CollectionStamps):
-    """`CollectionStamps` that queue each change for the disk."""
+    """Extends `CollectionStamps` to write every change to the disk, through the commit queue."""
 
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._commits = commits

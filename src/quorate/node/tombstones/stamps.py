@@ -28,7 +28,7 @@ Stamps = tuple[int, int]
 NONE: Stamps = (0, 0)
 
 FOUNDER: Final = 1
-"""The number of a member that founded its cluster alone."""
+"""The member number of the node that created the cluster."""
 TIME_BITS: Final = 48
 _TIME_MASK: Final = (1 << TIME_BITS) - 1
 
@@ -53,11 +53,12 @@ class CollectionStamps:
 
     def __init__(self, stored: Mapping[int, Stamps]) -> None:
         self.stamps = dict(stored)
-        """The stamps of each partition that has any."""
+        """Maps a partition to its (confirmed, collected) stamps. Partitions without stamps are absent."""
         self._latest_ms = {partition: max(map(time_of, pair)) for partition, pair in stored.items()}
         """Partition → the latest time of any stamp that this store has seen."""
         self.missed = {partition: pair[1] for partition, pair in stored.items() if pair[0] < pair[1]}
-        """Partition → the stamp of its latest collection, if this store has missed it. Usually empty."""
+        """Maps each partition in which this store has missed a collection to the stamp of the latest such collection.
+        Usually empty."""
 
     def next_stamp(self, partitions: Iterable[int], last_number: int, horizon_ms: int) -> int:
         """The stamp for a new collection in `partitions`, by a ring with member numbers up to `last_number`."""
@@ -73,7 +74,8 @@ class CollectionStamps:
             self._latest_ms[partition] = max(self._latest_ms.get(partition, 0), time_ms)
 
     def may_confirm(self, partitions: Iterable[int], stamp: int) -> bool:
-        """True if `stamp` is above the confirmed one in all `partitions`, and none has missed a collection."""
+        """True if this store may agree to the collection `stamp`. In each of `partitions`, the stamp must be later than
+        the last confirmed one, and the store must have missed no collection."""
         return all(partition not in self.missed and self._is_above(partition, stamp) for partition in partitions)
 
     def _is_above(self, partition: int, stamp: int) -> bool:
@@ -81,7 +83,8 @@ class CollectionStamps:
         return stamp > confirmed and time_of(stamp) > time_of(confirmed)
 
     def has(self, partitions: Iterable[int], stamp: int) -> bool:
-        """True if all `partitions` have confirmed `stamp` or a later one, and none has missed a collection."""
+        """True if, in each of `partitions`, this store has confirmed `stamp` or a later one, and has missed no
+        collection."""
         return all(
             partition not in self.missed and self.stamps.get(partition, NONE)[0] >= stamp for partition in partitions
         )
@@ -95,17 +98,19 @@ class CollectionStamps:
         self.heard(partitions, time_of(stamp))
 
     def conclude(self, partitions: Iterable[int], stamp: int) -> None:
-        """Record that all members have confirmed `stamp`. Its records may be removed anywhere from now on."""
+        """Record that all members have confirmed the collection `stamp`. From now on, any replica may remove the
+        records that it covers."""
         for partition in partitions:
             confirmed, collected = self.stamps.get(partition, NONE)
             assert confirmed >= stamp, "a collection follows its proof"
             self.stamps[partition] = confirmed, max(collected, stamp)
 
     def meet(self, theirs: Mapping[int, Stamps], number: int) -> list[int]:
-        """Merge a peer's stamps, and return the partitions in which it knew of a later collection.
+        """Merge a peer's stamps, and return the partitions in which the peer knew of a later collection.
 
-        `number` is this member's, or 0 if its store is empty. An empty store counts as having missed every collection,
-        because it cannot tell others which copies are old.
+        `number` is this node's member number, used to ignore collections from before the node joined. Pass 0 if the
+        store is empty: it then counts as having missed every collection, so that peers do not take its lack of a record
+        for a deletion.
         """
         news = []
         for partition, pair in theirs.items():
@@ -121,10 +126,12 @@ class CollectionStamps:
         return news
 
     def compare_alone(self, theirs: Mapping[int, Stamps]) -> list[int]:
-        """On the founder: compare with a later member that holds data, and reset and return the partitions that differ.
+        """On the node that created the cluster: reset the stamps that differ from a peer's, and return their
+        partitions.
 
-        Every member adopted the founder's stamps when it joined. If they differ now, the founder was restored from a
-        time when it was alone, and nothing that it has confirmed since then counts.
+        This concerns only stamps from when the node was the sole member. Every later member adopted those when it
+        joined. So a difference means that this node was restored from a backup of that time, and the collections that
+        it has run alone since then are void.
         """
         differing = []
         for partition, (_, own) in self.stamps.items():

@@ -1,8 +1,9 @@
 """The sweep: a background pass over all records of this node, repeated for as long as it runs.
 
 - It verifies each record's checksum on the disk. Anti-entropy then restores a damaged one.
-- On a key's first replica, it proposes records with something dead to the `TombstoneCollector`. In a last-write-wins
-  bucket, it also drops the siblings that remain from an earlier setting of `conflicts`.
+- On a key's first replica, it proposes records with *dead* (deleted or expired) siblings to the `TombstoneCollector`,
+  which removes them. In a last-write-wins bucket, it also drops the siblings that remain from an earlier setting of
+  `conflicts`.
 - It hands over *strays*, the records of keys that this node no longer replicates, and then removes them.
 
 After a change of the ring, strays and siblings are handled immediately, without waiting for the next pass.
@@ -67,11 +68,13 @@ class Sweep:
         self._bootstrap = node.bootstrap
         self._collector = collector
         self._batches = {False: Batch(False), True: Batch(True)}
-        """The batches being filled for the collector. The key is True for records with nothing live left."""
+        """The two batches being filled for the collector: under True the records that are entirely dead, and under
+        False those that are partly dead."""
         self._full: list[Batch] = []
         self._clearing = False
         self._only_withheld: set[int] = set()
-        """On a node removed by force: the partitions with only records that it must keep (`transactions.withheld`)."""
+        """On a node that was removed by force: the partitions with nothing left to hand over. Their remaining records
+        may hold part of a transaction, and must stay here (`node.transactions.withheld`)."""
         self._unfinished: set[int] = set()
         """The partitions in which the current scan has found strays."""
         self._one_kept = self._keeping_one()
@@ -135,7 +138,8 @@ class Sweep:
             reached = int.from_bytes(chunk.copies[0].key[:2], "big") if chunk.copies else first - 1
             expected = max(self.records_of_last_pass, self.records * partitions / ((reached - first) % partitions + 1))
             record_ms = min(SWEEP_PAUSE_MS / SWEEP_CHUNK_RECORDS, self.interval_ms() / 2 / max(1, expected))
-            # Charge a chunk as one operation: the pauses already limit the pass, and it must keep up with clients.
+            # Charge the rate limiter only one operation per chunk. The pause already limits the pass, and a higher
+            # charge could make it fall behind the clients' deletes.
             await self._streamer.rest(min(chunk.count, 1), chunk.count * record_ms)
 
         try:
@@ -170,7 +174,8 @@ class Sweep:
     def _look_at(self, chunk: Chunk) -> list[Entry]:
         """Add the dead records of a chunk to the batches, and return its strays. Raises `StorageError`."""
         for key in filter(self._drops, chunk.damaged):
-            self._storage.records.remove_damaged(key)  # No longer a replica here, so nothing would repair it.
+            # This node no longer replicates the key, so anti-entropy would never repair the damaged record.
+            self._storage.records.remove_damaged(key)
         horizon_ms = self._collector.horizon_ms()
         dead: list[tuple[Copy, Record]] = []
         strays: list[Entry] = []
@@ -194,7 +199,8 @@ class Sweep:
         return strays
 
     def _add_to_batches(self, dead: list[tuple[Copy, Record]], horizon_ms: int) -> None:
-        """Add the dead records of a chunk, except those that an earlier pass has proposed."""
+        """Add dead records to the batches for the collector. Skip those that an earlier pass has proposed and that
+        still await removal."""
         waiting = self._collector.waiting_between(dead[0][0].key, dead[-1][0].key)
         overdue_ms = horizon_ms - int(2 * (self.interval_ms() + self._ports.options.collect_quiet_ms))
         for copy, record in dead:
@@ -222,7 +228,8 @@ class Sweep:
         return self._drops(key)
 
     def _is_over(self, key: bytes, bucket: BucketView, record: Record, horizon_ms: int) -> bool:
-        """True if part of a record may be removed. Siblings that lose last-write-wins are first dropped by a write."""
+        """True if the record has something dead for the collector to remove. If it has siblings that lose under
+        last-write-wins, this instead writes the record back without them, and returns False."""
         if bucket.last_write_wins and (last := resolve_last_write_wins(record, True)) is not record:
             self._storage.records.merge(key, encode_record(last), True, bucket.synced, no_waiter, None)
             return False
@@ -267,7 +274,8 @@ class Sweep:
     # --- what this node keeps no more ---
 
     def on_ring(self) -> None:
-        """Call this with each new ring. Outside a ring change, it drops outdated siblings and hands over strays."""
+        """Call this with each new ring. Unless partitions are still moving, it hands over strays, and drops the extra
+        siblings in buckets that have just become last-write-wins."""
         if self._view.ring.transition is not None:
             return
         before, self._one_kept = self._one_kept, self._keeping_one()
@@ -299,7 +307,8 @@ class Sweep:
                     read += await self._clear_partition(partition)
                 except StorageError as error:
                     log.error("partition %d could not be cleared out: %s", partition, error)
-            # If a replica keeps refusing, reading large partitions again and again must not take a whole core.
+            # Pause in proportion to the records read. Otherwise, if a replica keeps refusing them, rereading large
+            # partitions would use a whole core.
             rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.kept_no_more() else 0
             await pause(self._ports, max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS)))
             left = self.kept_no_more()
@@ -314,13 +323,15 @@ class Sweep:
         return read
 
     def _expects_withheld(self) -> bool:
-        """True while hints may still become records that this removed node must keep (`node.transactions.withheld`)."""
+        """True if this node was removed by force and still has hints. They may yet be stored here as records, because a
+        key that may hold part of a transaction must not be sent (`node.transactions.withheld`)."""
         return self._storage.withheld.given_up and bool(self._storage.hints.by_replica)
 
     def _are_enough(self, count: int, replicas: tuple[int, ...]) -> bool:
         """True if a stray may be removed once `count` of its `replicas` hold it.
 
-        Normally all must. A node that has left the cluster needs only a majority, which later repairs the others.
+        Normally all replicas must hold it. A node that has left the cluster needs only a majority; anti-entropy then
+        copies the record to the rest.
         """
         return count == len(replicas) or (not self._view.is_member and count > len(replicas) // 2)
 
@@ -330,7 +341,8 @@ class Sweep:
         return [one for one in partitions if one not in self._only_withheld and self._strays_of(one)]
 
     def _strays_of(self, partition: int) -> list[Placement]:
-        """The placements of a partition that exclude this node, although it may hold records of them."""
+        """The replica sets of `partition` that exclude this node, but for whose buckets it may still hold records.
+        Buckets with a different n have different replica sets."""
         trees = self._storage.trees
         found = {scheme: self._view.placements_of(scheme)[partition] for scheme in trees.schemes()}
         return [
@@ -381,7 +393,8 @@ class Sweep:
             return False
         body, version = stored[2], self._view.version
         if not (self._view.is_member or bucket.serialised) and _has_ballot(body):
-            # This node may have missed a change of `conflicts`. In a merge, an undecided proposal could then win.
+            # This node has left, and the record dates from when the bucket had `conflicts=none`. It may be an undecided
+            # Paxos proposal, which could win a merge. So send it only if the replicas have no record of the key.
             found = await self._streamer.fetch(replicas, key, version, COLLECT_TIMEOUT_MS, with_body=False)
             if any(reply.status == Status.OK for reply in found.values()):
                 return True

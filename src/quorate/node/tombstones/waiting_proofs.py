@@ -1,7 +1,8 @@
 """Queues *proofs*: batches of deleted or expired records whose removal all members have confirmed once (`collector`).
 
-Each waits three minutes for the second round, so the size of this queue limits the rate of removal. Compression brings
-a key from about 200 bytes to 20. One proof for a whole range would need no queue, but one rewritten key would void it.
+Each proof waits three minutes for a second round of confirmations, so the size of this queue limits the rate of
+removal. Proofs are compressed, from about 200 bytes per key to 20. Confirming one hash for a whole key range would need
+no queue, but a write to any key in the range would invalidate it.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ class Batch:
         self.whole = whole
         """True if nothing in any record of the batch is live."""
         self.horizon_ms = 0
-        """The latest cut-off time that was used to find a record of the batch dead."""
+        """The latest cut-off time that the scan used for this batch. Each record has a sibling that was deleted or
+        expired before that time."""
         self.entries: list[Entry] = []
         self.overdue = 0
         """The number of records that should have been removed by now."""
@@ -38,7 +40,8 @@ class Batch:
 
 
 class Terms(msgspec.Struct, frozen=True, gc=False):
-    """The fields that both rounds of a proof and the final `Collect` share."""
+    """The parameters of one batch's removal. They are the same in both rounds of confirmation and in the final
+    `Collect` message."""
 
     ring_version: int
     horizon_ms: int

@@ -1,4 +1,7 @@
-"""The replicas that must store a removal before it is acknowledged (`node.crdt.removals`)."""
+"""Counts the true replicas, as opposed to fallbacks, that have stored a delete or a put with a TTL.
+
+If only fallbacks stored such a write, the old value could reappear when the replicas return (`node.crdt.removals`).
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,8 @@ from quorate.node.versions.results import got
 
 
 class Witnesses:
-    """Counts the replicas that have stored one write. At least one of them must not be catching up."""
+    """Counts the replicas that have stored one write. The write needs `needed` of them, including one that is not still
+    catching up on missed writes."""
 
     __slots__ = ("_complete", "_missing", "_stored", "needed")
 
@@ -41,7 +45,8 @@ class Witnesses:
 def witnesses_of(
     node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
-    """A `Witnesses` for a removal or a put with a TTL. None if its write quorum already has enough replicas."""
+    """The counter of replicas for a delete or a put with a TTL. None if the normal write quorum already guarantees
+    enough replicas."""
     if request.strict or bucket.is_strict(placement):
         return None
     if is_removal(request):
@@ -49,7 +54,8 @@ def witnesses_of(
         if witnesses.may_suffice(node) or not _holds_value(node, key):
             return witnesses
         return Witnesses(node, placement, key, 1)
-    # One replica is enough for a value with a TTL: whatever that replica has missed survives as a sibling.
+    # A put with a TTL needs only one replica: any write that this replica has missed survives as a sibling. So no
+    # counter is needed if this node is a replica in service.
     if placement.coordinates and not node.bootstrap.holds_back(key[0] << 8 | key[1], bucket.scheme):
         return None
     return Witnesses(node, placement, key, 1)

@@ -1,7 +1,9 @@
-"""Turns the results of the trials into a document: how fresh reads are and how long requests wait, for each R and W.
+"""Turns simulated writes and reads (`trials`) into a document: how fresh reads are and how long requests wait, for each
+R and W.
 
-`fresh` assumes that each replica is equally likely to coordinate a read, so one read in N is on the node that took the
-write, and sees it for certain. `fresh_elsewhere` leaves those reads out.
+A read is *fresh* if it sees the write. The field `fresh` assumes that each replica is equally likely to coordinate a
+read. So one read in N runs on the write's coordinator, and always sees the write. `fresh_elsewhere` leaves those reads
+out.
 
 If k measurements show no stale read, up to 3/k of reads may still be stale, at 95% confidence. That is the document's
 `resolution`. With R + W > N reads are `certain` to be fresh, because the quorums overlap.
@@ -25,9 +27,10 @@ _NO_WAIT = dict.fromkeys(QUANTILES, 0.0)
 
 
 def links_of(measured: Measured, peers: Sequence[int]) -> dict[int, Link]:
-    """The latencies to each of `peers`. A peer with few measurements gets those of all peers together.
+    """The latency distributions to each of `peers`. For a peer with too few measurements, those of all peers are
+    pooled.
 
-    `measured` must include writes. With too few reads, the links have no read latencies.
+    `measured` must include writes. If it has too few reads, the result has no read latencies.
     """
     writes = _draws(measured.writes, peers)
     reads = (
@@ -69,12 +72,14 @@ def configurations(trials: Trials, r: int, w: int) -> list[dict[str, Any]]:
 
 
 def resolution(trials: Trials, measurements: int) -> float:
-    """The smallest share of stale reads that this many simulated trials and measurements can detect."""
+    """The smallest fraction of stale reads that the estimate can detect, given the number of trials and of
+    measurements."""
     return round(RULE_OF_THREE / max(1, min(trials.done, measurements)), 6)
 
 
 def _freshness(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
-    """The freshness of one R and W. `counts` is None if their quorums overlap."""
+    """The freshness figures for one combination of R and W. `counts` is None if R + W > N, where every read is
+    fresh."""
     if counts is None:
         sure = [1.0] * len(TIMES_MS)
         return {
@@ -84,7 +89,8 @@ def _freshness(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
             "fresh_within_ms": dict.fromkeys(FRESH_SHARES, 0.0),
         }
     elsewhere = [seen / trials for seen in list(accumulate(counts.by_time))[: len(TIMES_MS)]]
-    # One read in n comes to the coordinator of the write, and sees it.
+    # One read in n runs on the write's coordinator and is always fresh. `counts` covers only the other reads, so
+    # convert each target share to a share of those.
     within = {name: _time_of(counts.lags, 1.0 - (1.0 - share) * n / (n - 1)) for name, share in FRESH_SHARES.items()}
     return {
         "certain": False,
@@ -95,7 +101,7 @@ def _freshness(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
 
 
 def _time_of(lags: Sequence[int], share: float) -> float:
-    """The time by which `share` of the histogram `lags` is reached, rounded up to the end of its bucket."""
+    """The quantile `share` of the histogram `lags`, in milliseconds, rounded up to the end of its histogram bucket."""
     left = share * sum(lags)
     for index, count in enumerate(lags):
         left -= count
@@ -105,7 +111,8 @@ def _time_of(lags: Sequence[int], share: float) -> float:
 
 
 def _quantiles(counts: Sequence[int]) -> dict[str, float] | None:
-    """The `QUANTILES` of a histogram, rounded up to its buckets; None if it is empty."""
+    """The `QUANTILES` of a histogram, each rounded up to the end of its histogram bucket. None if the histogram is
+    empty."""
     total = sum(counts)
     if not total:
         return None

@@ -45,7 +45,8 @@ def bucket_of(milliseconds: float) -> int:
     scaled = milliseconds * (1 << -LOWEST_EXPONENT)
     if scaled < 1.0:
         return 0
-    for first in range(0, BUCKETS, STEPS):  # Compiled, this loop is faster than a call of `frexp`.
+    # In the compiled build, this loop finds the power of two faster than `math.frexp` does.
+    for first in range(0, BUCKETS, STEPS):
         if scaled < 2.0:
             return first + int((scaled - 1.0) * STEPS)
         scaled /= 2
@@ -53,7 +54,8 @@ def bucket_of(milliseconds: float) -> int:
 
 
 def draw_from(counts: Sequence[int], shift_ms: float = 0.0) -> Draw:
-    """A `Draw` from a non-empty histogram, uniform within each bucket, with `shift_ms` added, and never below 0."""
+    """Build a sampling function (`Draw`) from a non-empty histogram. Samples are uniform within each bucket, shifted by
+    `shift_ms`, and never negative."""
     filled = [index for index, count in enumerate(counts) if count]
     assert filled, "nothing can be drawn from nothing"
     ends = list(accumulate(counts[index] for index in filled))
@@ -81,7 +83,7 @@ class RoundTrips:
         self.ages = [0] * BUCKETS
         """The histogram of the replies' ages."""
         self.rests = [0] * BUCKETS
-        """The histogram of the round trips less their replies' ages."""
+        """The histogram of each round trip minus the age of its reply."""
 
     def add(self, round_trip_ms: float, age_ms: float) -> None:
         rest_ms = round_trip_ms - age_ms
@@ -98,7 +100,7 @@ class RoundTrips:
         self.rests = list(map(add, self.rests, other.rests))
 
     def draws(self) -> tuple[Draw, Draw]:
-        """The distributions of the way to the peer and of the way back."""
+        """Sampling functions for the two one-way latencies: to the peer, and back."""
         half_ms = self.least_ms / 2
         return draw_from(self.rests, -half_ms), draw_from(self.ages, half_ms)
 
@@ -114,21 +116,21 @@ class Measured(NamedTuple):
     """A summary of the recent measurements."""
 
     writes: dict[int, RoundTrips]
-    """The round trips of writes, for each of the requested peers."""
+    """The round trips of writes, for each peer that was passed to `OneWayLatencies.measured`."""
     reads: dict[int, RoundTrips]
     write_count: int
-    """The number of writes measured to all peers, requested or not."""
+    """The number of measured writes to all peers, including peers that are not in `writes`."""
     read_count: int
     window_ms: float
     """The length of the period that the measurements cover."""
 
 
 class OneWayLatencies:
-    """The round trips of one node's own requests."""
+    """Records the round trips of this node's requests to each peer, in the current and the previous time window."""
 
     def __init__(self, now_ms: float) -> None:
         self._now: tuple[dict[int, RoundTrips], dict[int, RoundTrips]] = ({}, {})
-        """The round trips of writes and of reads by peer, in the window that began at `_now_ms`."""
+        """The current window, which began at `_now_ms`: (writes, reads), each with the round trips by peer."""
         self._before: tuple[dict[int, RoundTrips], dict[int, RoundTrips]] = ({}, {})
         self._now_ms = now_ms
         self._before_ms = now_ms
@@ -144,7 +146,8 @@ class OneWayLatencies:
         round_trips.add(round_trip_ms, age_ms)
 
     def measured(self, now_ms: float, peers: Sequence[int]) -> Measured:
-        """The measurements of this window and the previous one, with the round trips to `peers`."""
+        """Summarise the current and the previous window. The result has histograms only for `peers`, but its counts
+        cover all peers."""
         if now_ms - self._now_ms >= STALENESS_GENERATION_MS:
             self._next_window(now_ms)
         windows = (self._before, self._now)

@@ -1,7 +1,7 @@
 """Answers requests for staleness figures, by running Monte Carlo `trials` on this node's measured latencies.
 
-One computation runs at a time, in slices of about a millisecond, and its result is reused for `STALENESS_KEPT_MS`. The
-time of the coordinator's own write is in no reply, so it is measured here with a few waits for the commit queue.
+One computation runs at a time, in slices of about a millisecond, and its result is reused for `STALENESS_KEPT_MS`.
+Round trips to peers do not show how long the coordinator's local write takes, so this module times a few local commits.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from quorate.node.store import Admin
 
 Reply = Callable[[Admin | Failure], None]
 _Kind = tuple[int, bool]
-"""A bucket's n, and whether it syncs. Buckets that agree in both share their trials."""
+"""(n, whether writes are fsynced) of a bucket. Buckets with the same pair share one simulation."""
 
 
 class _Computed:
@@ -130,7 +130,8 @@ class Staleness:
         }
 
     async def _compute(self, view: BucketView, kind: _Kind) -> str:
-        """Run the trials for a kind of bucket, and keep the result. Returns the reason if that is impossible."""
+        """Run the trials for buckets of this `kind`, and cache the result. Returns an empty string on success, and
+        otherwise the reason why there is no estimate."""
         groups = self._groups(view)
         if not groups:
             return "this node is a replica of no key of such a bucket; ask another node"
@@ -151,7 +152,7 @@ class Staleness:
         return ""
 
     def _groups(self, view: BucketView) -> list[tuple[int, ...]]:
-        """A sample of the sets of other replicas, spread evenly over the partitions that this node coordinates."""
+        """Sample the partitions that this node coordinates, evenly, and return the other replicas of each."""
         own = [placement.other_read_replicas for placement in view.placements if placement.coordinates]
         if not own:
             return []

@@ -3,8 +3,9 @@
 The model is that of Bailis et al. (VLDB 2012, §5), with two differences that follow this store: the coordinator is a
 replica, and a read asks only R replicas, including its coordinator.
 
-A trial's *lag* is how long after the write's acknowledgement a read must begin to see it. Each trial draws its
-latencies once, and gives the lag for every R and W. So a larger quorum never gets a longer lag by chance.
+A trial's *lag* is how long after the write's acknowledgement a read must begin to see it. Each *trial*, one write and
+one read, draws its latencies once, and gives the lag for every R and W. So a larger quorum never gets a longer lag by
+chance.
 
 A read on the write's own coordinator always sees it. Trials cover only the other reads, and `figures` adds those.
 """
@@ -23,7 +24,8 @@ TIMES_MS = (0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 5
 
 
 class Link(msgspec.Struct, frozen=True):
-    """The latencies between a coordinator and one other replica."""
+    """Sampling functions for the one-way latencies between a coordinator and one other replica: `away` to the replica,
+    and `back`."""
 
     write_away: Draw
     write_back: Draw
@@ -37,8 +39,11 @@ def lags(
 ) -> list[list[float]]:
     """The lag for each W and R, as `[w - 1][r - 1]`. A lag of 0 or less means that every read sees the write.
 
-    From the start of the write, `commit_ms` is when the coordinator has stored it, `visible_ms` when each replica has,
-    in the order in which the read asks them, and `acknowledged_ms` when the other replicas' acknowledgements arrive.
+    The first three arguments are measured from the start of the write:
+    - `commit_ms`: when the coordinator has stored it.
+    - `visible_ms`: when each replica has stored it, in the order in which the read asks them.
+    - `acknowledged_ms`: when each other replica's acknowledgement arrives.
+
     `arrives_ms` is how long the read takes to reach each replica.
     """
     seen_from = []
@@ -50,15 +55,17 @@ def lags(
 
 
 class LagCounts:
-    """Histograms of the lags for one R and W whose quorums need not overlap."""
+    """Histograms of the lags for one combination of R and W with R + W ≤ N, where reads can be stale."""
 
     __slots__ = ("by_time", "lags")
 
     def __init__(self) -> None:
         self.by_time = [0] * (len(TIMES_MS) + 1)
-        """The number of lags in each interval that ends at one of `TIMES_MS`, and above the last."""
+        """A histogram of the lags with `TIMES_MS` as its upper bounds. The last entry counts the lags above all of
+        them."""
         self.lags = [0] * (BUCKETS + 1)
-        """The number of lags that are 0 or less, followed by the histogram of the others."""
+        """A finer histogram. Entry 0 counts the lags of 0 or less, and entry i + 1 those for which `bucket_of` returns
+        i."""
 
     def add(self, lag_ms: float) -> None:
         if lag_ms <= 0.0:
@@ -73,7 +80,8 @@ class Trials:
     """Runs the trials for one kind of bucket, for all R and W together."""
 
     def __init__(self, commit: Draw, groups: Sequence[Sequence[Link]], random: Callable[[], float]) -> None:
-        """`commit` draws the time of a local write. Trials cycle through `groups`, equal-sized sets of replicas."""
+        """`commit` samples the duration of a local write. Each of `groups` has the links to the other replicas of one
+        partition. All groups have the same size, and the trials use them in turn."""
         self.others = len(groups[0])
         assert all(len(group) == self.others for group in groups)
         self.replicas = n = self.others + 1
@@ -104,14 +112,15 @@ class Trials:
         self._note_read_waits(group, order)
         if not order:
             return
-        # The first replica in `order` coordinates the read. It then asks the others, and the writer (-1).
+        # The first replica in `order` coordinates the read. It asks the remaining replicas in random order. These
+        # include the write's coordinator, which has the index -1.
         asked = order[1:]
         asked.insert(int(random() * (len(asked) + 1)), -1)
         visible_in_order = [visible_ms[order[0]]]
         arrives_ms = [0.0]
         for place in asked:
             visible_in_order.append(commit_ms if place < 0 else visible_ms[place])
-            # Another node's latencies are unknown here, and are assumed to be like this node's.
+            # Only this node's latencies are measured, so assume that the read's coordinator has the same ones.
             read_away = group[order[0] if place < 0 else place].read_away
             arrives_ms.append(0.0 if read_away is None else read_away(random()))
         found = lags(commit_ms, visible_in_order, acknowledged_ms, arrives_ms)
