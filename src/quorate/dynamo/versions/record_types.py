@@ -70,8 +70,12 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     kind: Annotated[int, Meta(ge=0, le=KIND_MAX)] = VALUE
     """`TOMBSTONE` for a deletion. For a value: `VALUE` plus the flags and counts defined above, such as `BY_BUCKET`."""
     expiry_ms: Count = 0
-    """The Unix time at which the value expires, or 0 for never. A tombstone never expires, so it can reuse this field:
-    if its `time` was backdated, this holds its real time (`node.buckets.conversion_rules`)."""
+    """The Unix time at which the value expires, or 0 for never.
+
+    Tombstones never expire, and reuse this field. While a bucket's `conflicts` mode changes, a tombstone may get an
+    earlier `time`, so that it loses to values that the delete has not seen. This field then holds when the delete
+    really happened (`node.buckets.conversion_rules`).
+    """
     operation: Hash = 0
     """The client's operation id, or 0. Siblings with the same id are attempts at one write."""
     ended: Ended = ()

@@ -1,8 +1,11 @@
-"""Removes the records of deleted or replaced buckets (*dropped epochs*, see `bucket_epochs`) in the background.
+"""Removes the records of deleted or replaced buckets in the background.
+
+An *epoch* is one generation of a bucket's contents (`bucket_epochs`). Clients use the *live* epoch. These records
+belong to *dropped* ones.
 
 They need no tombstones, because no request reaches them again. They are removed one by one, which keeps the hash trees
-exact. A pass runs after each deletion or replacement, and periodically for records that arrived late. Writes that this
-node accepted while it was cut off are first copied to the live bucket (`late_writes`).
+exact. A pass runs after each deletion or replacement, and periodically for records that arrived late. If this node was
+cut off, it may have acknowledged writes after a deletion. Those are first copied to the live epoch (`late_writes`).
 
 A dropped `conflicts=none` record may be the only evidence that a transaction has committed, while its provisional
 writes (*intents*) still wait in other buckets. So each node first finishes those transactions, and such records are

@@ -549,7 +549,7 @@ class RegisterOperation:
         if synced:
             self._registers.sync(key, self._on_own if votes else no_waiter, number)
 
-    # --- time, and other members ---
+    # --- timeouts, disconnections and retries ---
 
     def on_time(self) -> None:
         now_ms = self._node.ports.clock.monotonic_ms()

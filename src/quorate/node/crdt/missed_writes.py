@@ -265,8 +265,12 @@ class FirstEvent:
         return any(not covers(known, *element.dot) for name in names for element in elements_of(before.elements, name))
 
     def _was_wrong(self, change: Change, error: CallerError | None, informed: ElementWrite) -> bool:
-        """True if `error` shows that the stored change should have been refused. An exceeded size limit does not count.
-        Nor does a type error, if the change's type exists and a concurrent write of another type merely hides it."""
+        """True if `change`, which is already stored, should have been refused.
+
+        `error` came from applying it again with the missed writes. A type error counts only if the key has no elements
+        of the change's type; otherwise a concurrent write of another type merely hides them. Other errors count only
+        for an increment, so an assignment that exceeds a size limit stands.
+        """
         if isinstance(error, WrongType):
             return not elements_of_type(informed.event.found.elements, change.name[:1])
         return change.action == ADD

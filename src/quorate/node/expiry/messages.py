@@ -8,7 +8,10 @@ from quorate.node.store import ExpiryRequest
 
 
 class ForwardExpiry(PeerRequest, frozen=True, tag=223):
-    """Asks a replica to change a TTL for another region. The reply's `GetResult` has the values before the change."""
+    """Asks a replica to change a key's TTL. Sent by a node whose region does not store the key.
+
+    The reply's `GetResult` has the values before the change.
+    """
 
     request: ExpiryRequest
 

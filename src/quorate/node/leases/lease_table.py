@@ -42,7 +42,8 @@ WRITE: Final = 0
 MOVE: Final = 1
 """The mode for the lock of RENAME, SMOVE or a …STORE command (`node.leases.move_locks`)."""
 EXPIRE: Final = 2
-"""The mode for a change of a string's TTL. Such a change merges with all writes, but a move would miss it."""
+"""The mode for a change of a string's TTL. It excludes only `MOVE`, because a concurrent move could copy the value with
+its old TTL. Other writes merge with the change."""
 TAKE: Final = 3
 """The mode in which commands of all regions lease a key in the first region, in order to take data."""
 _RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, EXPIRE), (MOVE,), (TAKE,))

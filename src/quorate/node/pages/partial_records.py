@@ -390,7 +390,9 @@ class RecordWrite:
 
     def _adopted(self, top: Element, counter: int) -> Record:
         event = self.elements.event
-        event.since = top.time  # Start the key's lifetime at the tree's time, or its elements would seem expired.
+        # `top` refers to a tree of pages whose elements are older than this write. Start the key's lifetime at their
+        # time, because elements from before that start count as expired.
+        event.since = top.time
         partial_record = self._partial
         resets: Elements = (
             () if partial_record is None else partial_record.reset_trees_after(event, partial_record.records[0])

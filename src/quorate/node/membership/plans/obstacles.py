@@ -88,8 +88,8 @@ def blocked_by(
 def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: MembershipChange) -> list[str]:
     """Return why a proposed plan could not finish with the members that are reachable now, or an empty list.
 
-    `begun` is the metadata that would begin the plan. Such a plan should not begin: it would have to be aborted, and
-    its joining nodes could then not join again.
+    A plan that cannot finish should not begin: it would have to be aborted, and its joining nodes could then not join
+    again. `begun` is the metadata as it would be once the plan has begun.
     """
     down = peers.unusable()
     transition = begun.ring.transition
