@@ -153,7 +153,7 @@ def is_storage_key(stored: bytes, partitions: int) -> bool:
 
 
 def key_hash(stored: bytes) -> int:
-    """Identifies a key inside a context, so that a put with another key's context can be refused.
+    """A hash of the storage key. Contexts carry it, so that a put with another key's context can be refused.
 
     The low 32 bits are a non-zero hash of the bucket's name and the key. The bits above hold the bucket's epoch.
     """

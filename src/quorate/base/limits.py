@@ -41,11 +41,11 @@ PAGE_BYTES_MAX: Final = 32 * MIB
 PAGE_CACHE_BYTES: Final = 8 * MIB
 """The cache holds this many bytes of encoded pages. Decoded, they take about five times as much."""
 PAGE_LOGS_BYTES_MAX: Final = 32 * MIB
-"""Busy collections log their changes, and store whole pages later. This bounds the memory of all those logs."""
+"""The memory for all logs of page changes. A busy collection logs its changes, and stores whole pages only later."""
 PAGE_ENTRY_BYTES_MAX: Final = 64 * KIB
 """The maximum size of one entry in a busy collection's log of changes (`node.pages.page_log`)."""
 PAGE_ENTRIES_WAITING_MAX: Final = 256
-"""How many page changes from peers may wait for the pages that they apply to. Above this, the oldest is dropped."""
+"""How many changes to pages a node buffers until those pages arrive. Above this, the oldest change is dropped."""
 PAGES_KEPT_MS: Final = 5_000
 """Replaced pages stay at least this long, because readers and messages may still refer to them."""
 PAGES_STAGED_MS: Final = 300_000
@@ -62,7 +62,7 @@ PAGE_FETCHES_MAX: Final = 256
 PAGE_FETCHES_WAITING_MAX: Final = 64
 """How many messages about one key may wait while that key's pages are fetched. Above this, the oldest is dropped."""
 CONFLICT_SCANS_MAX: Final = 16
-"""How many large collections a replica may scan at once for elements that a put's coordinator had not seen."""
+"""How many large collections a replica scans at once, looking for elements that conflict with a put."""
 PAGED_KEYS_NOTED_MAX: Final = 16_384
 """For how many keys a node tracks the bytes of pages that it has written."""
 CHANGES_MAX: Final = ELEMENTS_MAX + 2
@@ -84,17 +84,17 @@ CONTEXT_ENTRIES_MAX: Final = 330
 SIBLINGS_MAX: Final = 100
 """A put that would leave more siblings than this is refused. Merging replicas may exceed it."""
 EXPIRED_STRINGS_MAX: Final = SIBLINGS_MAX // 3
-"""How many expired string values a key keeps as siblings, because another node may have extended their TTL in time."""
+"""How many expired strings a key keeps as siblings, in case another node extended their TTL before they expired."""
 EXPIRED_STRINGS_BYTES_MAX: Final = RECORD_BYTES_MAX * 7 // 8
 """The maximum size of a key's expired string values plus its new value. It leaves room for concurrent writes."""
 EXPIRED_SUMS_MAX: Final = 4_096
 EXPIRED_SKETCHES_MAX: Final = 400
-"""How many expired elements a counter (`SUMS`) or a HyperLogLog (`SKETCHES`) keeps, because another node may have
-extended their TTL in time."""
+"""How many expired elements a counter (`SUMS`) or a HyperLogLog (`SKETCHES`) keeps, in case another node extended their
+TTL before they expired."""
 ENDED_MAX: Final = 16
 """How many operation ids of overwritten writes a sibling lists, so that their late retries are ignored."""
 READ_OPERATIONS_MIN: Final = 4
-"""Even if its list of operation ids is full (`ENDED_MAX`), a sibling keeps this many ids of values its writer read."""
+"""A sibling always has room for the operation ids of this many values that it replaced, even beyond `ENDED_MAX`."""
 RETRIES_MAX: Final = 4_096
 """How many operation ids of retried writes a key remembers while a node is unreachable. Further retries are refused."""
 RETRIES_IN_CONTACT_MAX: Final = 2_048
@@ -110,8 +110,8 @@ DEDUPLICATION_ANSWERS_MAX: Final = 16_384
 DEDUPLICATION_STEP_ROWS: Final = 512
 """How many stored operation ids of overwritten writes the background cleanup reads in one step."""
 ARRIVALS_MAX: Final = 4_096
-"""Repair can deliver a put before the put's own message arrives. For this many such puts, a replica remembers the key's
-earlier version vector (`node.crdt.arrivals`)."""
+"""For how many puts a replica remembers the key's previous version vector. It does so when repair delivers a put before
+the put's own message arrives (`node.crdt.arrivals`)."""
 OPEN_PUT_WAITS_MAX: Final = 2
 """How many times a write to a counter or collection waits for concurrent puts of the same key to finish."""
 REGISTER_OPERATIONS_MAX: Final = 64
@@ -206,7 +206,7 @@ REQUEUE_MS_MAX: Final = 60_000
 ABANDONED_POP_MS_MAX: Final = 24 * 60 * 60 * 1000
 """How long a node keeps asking whether a pop succeeded, and trying to put back an element that no client received."""
 ABANDONED_POPS_MAX: Final = 10_000
-"""With more pops in flight than this, a node gives up on one after `REQUEUE_MS_MAX`, not `ABANDONED_POP_MS_MAX`."""
+"""With more pops in flight than this, a node pursues a pop only while its client waits (`REQUEUE_MS_MAX`)."""
 TAKE_IN_DOUBT_MS_MAX: Final = 5 * 60 * 1000
 """How long a node asks for the outcome of a pop or GETDEL in an always-writable bucket."""
 COMPLETION_RANGES_MAX: Final = 200_000
@@ -302,7 +302,7 @@ REQUEST_TIMEOUT_DEFAULT_MS: Final = 1_000
 ATTEMPT_FIRST: Final = 1_000
 ATTEMPT_MAX: Final = 1_000_000
 ATTEMPT_STEP_MS: Final = 100
-"""A retry sends its age as its attempt number: `ATTEMPT_FIRST` plus the time since the first try in such steps."""
+"""A retry's attempt number encodes the time since the first try: `ATTEMPT_FIRST + elapsed_ms / ATTEMPT_STEP_MS`."""
 REQUEST_TIMEOUT_MAX_MS: Final = 60_000
 BYTES_PER_MS_MIN: Final = 8 * KIB
 """The slowest transfer rate that is expected. A request with a large record gets more time accordingly."""
@@ -456,7 +456,7 @@ SWEEP_CHUNK_RECORDS: Final = 256
 SWEEP_PAUSE_MS: Final = 50.0
 """The longest pause between two chunks of the scan for tombstones. A large store pauses less, to finish in time."""
 SWEEP_RECORDS_PER_S: Final = 1_000
-"""Scans for tombstones are spaced out to average at most this rate, but by no more than `COLLECT_QUIET_MS`."""
+"""Pauses between scans for tombstones keep their average rate below this. No pause exceeds `COLLECT_QUIET_MS`."""
 
 # Disk space.
 COMPACTION_CHECK_INTERVAL_MS: Final = 5_000
@@ -478,7 +478,7 @@ STALENESS_PEER_SAMPLES_MIN: Final = 100
 """A peer gets its own latency distribution in the estimate of stale reads once it has this many measurements."""
 STALENESS_TRIALS: Final = 10_000
 STALENESS_SLICE_REPLICAS: Final = 150
-"""Stale reads are estimated by simulation. One step simulates this many replicas over all its trials, in about 1 ms."""
+"""One step of the simulation of stale reads takes about 1 ms: its trials times the replicas in each is this many."""
 STALENESS_SLICE_PAUSE_MS: Final = 5
 STALENESS_COMMITS: Final = 32
 """How many local commits are timed for one estimate of stale reads."""

@@ -21,7 +21,7 @@ _ZERO: Final = 0x30
 
 
 def number_of(text: bytes) -> Number | None:
-    """Parse `text`; None if it is no number. The result is an `int` only for plain 64-bit integers (not `+1`)."""
+    """Parse `text`, or return None. Only a 64-bit integer in canonical form (`1`, not `+1`) becomes an `int`."""
     if (number := decimal_in(text, 0, len(text))) > 0 and text[0] != _ZERO:
         return number
     if len(text) <= 20 and text.removeprefix(b"-").isdigit():

@@ -11,7 +11,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     value_bytes_max: int = limits.VALUE_BYTES_MAX_DEFAULT
     clock_skew_max_ms: int = limits.CLOCK_SKEW_MAX_MS
     clock_check_interval_ms: int = 0
-    """How often this node compares its clock with its peers'. 0 disables the check, which the simulator uses."""
+    """How often this node compares its clock with its peers'. 0 disables the check, as in the simulator."""
     request_timeout_ms: int = limits.REQUEST_TIMEOUT_DEFAULT_MS
     in_flight_requests_max: int = limits.IN_FLIGHT_REQUESTS_MAX
     in_flight_bytes_max: int = limits.IN_FLIGHT_BYTES_MAX
@@ -31,7 +31,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     hint_home_awaited_ms: int = limits.HINT_REDIRECT_MS
     """How long a replica may be unreachable before the hints kept for it go to the key's other replicas instead."""
     bucket_entries_kept: int = 1_000
-    """The ring remembers at least this many recently deleted buckets, so that `restore --merge` can leave them out."""
+    """The minimum number of recently deleted buckets that the ring remembers, so that `restore --merge` skips them."""
     grace_ms: int = limits.GRACE_DEFAULT_MS
     """The minimum time for which tombstones and expired values are kept."""
     anti_entropy_interval_ms: int = limits.ANTI_ENTROPY_INTERVAL_MS
@@ -39,7 +39,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     transfer_percent: int = limits.TRANSFER_PERCENT_DEFAULT
     """The share of its time that a node gives to bootstrap and restore while it serves clients."""
     sweep_interval_ms: int = 0
-    """How often all records are checked for damage and old tombstones. 0 means eight times in `grace_ms`."""
+    """The interval between scans of all records for damage and old tombstones. 0 derives it from `grace_ms`."""
     accept_partial_transactions: bool = False
     """If True, a node removed by `quorate force` hands over all its keys, even those of half-applied transactions."""
     sync_transactions: bool = True

@@ -153,7 +153,8 @@ class Space(IntEnum):
 
 
 class Witness(IntEnum):
-    """Whether a reopened store is current or an old copy. The engine compares it with a note that a reboot erases."""
+    """Whether a reopened store is current or an old copy. The engine tells from a note kept outside the store until
+    reboot."""
 
     AGREES = 0
     """The store is as the node's last process left it."""

@@ -27,7 +27,7 @@ from quorate.base.limits import (
 COUNT_MAX: Final = 2**63 - 1
 FLOAT_MAX: Final = float.fromhex("0x1.fffffffffffffp+1023")
 CLOCKS_APART_MAX_MS: Final = 100 * 366 * 86_400_000
-"""Times more than a century ahead are refused, or one bad message could push a logical clock to its maximum."""
+"""Times more than a century ahead are refused. Otherwise one bad message could push a logical clock to its maximum."""
 NUMBER_MAX: Final = 2**16 - 1
 """The largest member number. Version vectors and hints store it in two bytes."""
 STORED_BUCKET_BYTES_MAX: Final = BUCKET_NAME_BYTES_MAX + BUCKET_SUFFIX_BYTES

@@ -67,7 +67,7 @@ class Traffic:
         self.countdown = 1 + self._random % (2 * self._distance - 1)
 
     def note_write(self, partition: int, bucket: bytes, key: bytes, size_bytes: int, changes_elements: bool) -> None:
-        """Add the key to `grown` if the write is large or changes a collection. Small writes get half its room."""
+        """Add the key to `grown` if the write is large or changes a collection. Small writes fill it only halfway."""
         is_large = size_bytes >= LARGE_PUT_BYTES
         if (is_large or changes_elements) and len(self.grown) < (2 * GROWN_MAX if is_large else GROWN_MAX):
             self.grown[(partition, bucket, key)] = size_bytes

@@ -26,7 +26,7 @@ _LENGTH_BYTES: Final = 4
 _TIME_BYTES: Final = _HEADER.size - _LENGTH_BYTES
 HEADER_BYTES: Final = _HEADER.size
 BODY_BYTES_MAX: Final = FRAME_BYTES_MAX - _TIME_BYTES
-"""The size of the largest body: the frame limit, less the timestamp that it also covers."""
+"""The size of the largest body. The frame limit counts both the body and the timestamp."""
 SENT_MS_MAX: Final = 1e15
 """The largest valid timestamp, about 30,000 years. The range check against it also rejects infinity and NaN."""
 

@@ -76,7 +76,7 @@ class RefusalCode(StrEnum):
     DISPLACED = "displaced by a later start"
     """The refused peer has been superseded: a newer process with the same identity is connected."""
     STORE = "store refused"
-    """The peer's greeting contradicts what this node knows of the members' stores (`node.peers.incarnations`)."""
+    """The peer's greeting shows that a data directory was restored or copied (`node.peers.incarnations`)."""
 
 
 _PROVEN: Final = (RefusalCode.REMOVED, RefusalCode.RUNNING, RefusalCode.DISPLACED)
@@ -111,10 +111,10 @@ class Identity(msgspec.Struct, frozen=True):
     wall_ms: int = 0
     """The node's wall clock at the start of the handshake, or 0. It is used only to diagnose wrong clocks."""
     admits_lower_levels: bool = False
-    """If True, admit a peer whose ring is below `FEATURE_LEVEL_MIN`, provided that its release supports our level.
+    """If True, admit a peer that still runs below `FEATURE_LEVEL_MIN`, provided that its release supports our level.
 
-    That is safe if the peer merely missed the ring that raised the level. It is not safe if this node reached its level
-    by migrating its data directory.
+    Such a peer may just have missed the raising of the level. This must be False if this node got its level by
+    migrating its own data directory, rather than from the cluster.
     """
 
 

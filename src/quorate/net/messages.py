@@ -19,7 +19,7 @@ from quorate.net.checks import Checks
 LIGHT_BYTES: Final = 5 * KIB
 """Upper bound on the encoded size of a message's fixed part: its numbers, one key and the list header."""
 NO_PREVIOUS: Final = -1
-"""A write carries the digest of the record that it replaces. This value means "not given"; 0 means "no record"."""
+"""The `previous_digest` of a write that does not say which record it replaces. 0 would mean "no record"."""
 
 assert KEY_BYTES_MAX + BUCKET_NAME_BYTES_MAX + 256 < LIGHT_BYTES
 

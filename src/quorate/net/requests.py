@@ -111,7 +111,7 @@ class RequestTable:
     def next_rotation(self) -> int:
         """Return the next value of a counter that callers use to choose replicas round-robin.
 
-        Request ids cannot serve: if each get uses two ids, `id % 2` always chooses the same replica.
+        Request ids would not work for this: if each get uses two ids, `id % 2` always chooses the same replica.
         """
         self._rotation += 1
         return self._rotation

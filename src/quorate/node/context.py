@@ -73,8 +73,8 @@ class NodeContext:
         """A write's time limit: the client's if it gave one, or else this node's, extended for large writes."""
         default_ms = self.ports.options.request_timeout_ms
         if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and request.operation:
-            # Ignore a longer configured limit. Other nodes compute how long this write has waited from its remaining
-            # time, so they must all assume the same limit.
+            # Cap the configured limit for a write with a request id. Other nodes compute the write's age from its
+            # remaining time, so all nodes must assume the same limit.
             default_ms = REQUEST_TIMEOUT_DEFAULT_MS
         default_ms += size_bytes // BYTES_PER_MS_MIN
         if changes:

@@ -28,7 +28,7 @@ RESERVE_CHECK_INTERVAL_MS: Final = 100
 SLACK_BYTES: Final = 64 * MIB
 """Extra room for the writes that arrive between two checks. It is capped at a sixteenth of the disk."""
 DELETES_SHARE: Final = 0.01
-"""Stage 1 begins this fraction of the disk, plus twice `SLACK_BYTES`, before stage 2. That leaves room for deletes."""
+"""Room for deletes: the node refuses new data when this fraction of the disk is left before it must stop all writes."""
 
 log = logging.getLogger("quorate.storage")
 

@@ -49,8 +49,8 @@ def is_for_register(request: PutRequest) -> bool:
 
 
 class Path(Coordinator):
-    """Extends the paper's coordinator with read-only buckets, nearly full disks, regions, and writes that put back a
-    popped element which no client received."""
+    """Extends the paper's coordinator with read-only buckets, nearly full disks and regions. It also routes the writes
+    that undo a pop whose reply never reached the client."""
 
     def __init__(
         self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
@@ -177,7 +177,10 @@ class Path(Coordinator):
         return plan
 
     def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
-        """Read the local record. A node that is cut off may have missed the bucket's deletion, so it writes under actor
-        ids from `first_actor` on, to find those writes later. An older id in the result is replaced by 0."""
+        """Read the local record. The result includes the version-vector actor to reuse, or 0 for a new one.
+
+        A node that is cut off from its peers reuses no actor below `first_actor`. It can then recognise these writes
+        later, if the bucket was deleted meanwhile (`node.buckets.lone_spans`).
+        """
         found, first_actor = super().local_record(key, placement, plan), self.node.storage.first_actor
         return (found[0], 0, found[2]) if first_actor and found[1] < first_actor else found

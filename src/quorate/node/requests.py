@@ -25,7 +25,7 @@ from quorate.node.transactions.intent_types import Step
 AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
-"""A special `age_ms`: although `repeated` is set, this is the first attempt. Its retries may follow much later."""
+"""An `age_ms` that marks a first attempt which has `repeated` set, because its retries may follow much later."""
 
 
 class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -43,7 +43,7 @@ class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class OriginNode(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Identifies a pop or GETDEL by its client's node: that node's member number and run, and a sequence number."""
+    """The id of a pop or GETDEL: the client's node, its incarnation (new at each restart), and a sequence number."""
 
     member: Number
     incarnation: Count

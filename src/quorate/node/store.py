@@ -127,8 +127,8 @@ NO_REMEDY: Final = Remedy()
 
 
 class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A change of membership that an operator requests. A node is given by its name or id. The common prefix of the
-    worker processes' names on one host selects them all."""
+    """A change of membership that an operator requests. A node is given by its name or id. To select all worker
+    processes of a host, give the common prefix of their names."""
 
     kind: MembershipChangeKind
     node: str = ""
@@ -280,8 +280,8 @@ class ClusterAdmin(Protocol):
     def begin_restore(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
         """Prepare this node for a restore. The reply's `empty` is True if the node has no keys in `bucket` (b"": any).
 
-        `known_epoch` marks the newest actor id in the backup's version vectors (`dynamo.versions.actor`). New writes
-        must use later ids, or restored records could appear to supersede them.
+        `known_epoch` is the highest epoch of any actor id in the backup (`dynamo.versions.actor`), not a bucket's
+        epoch. New writes must use higher ones, or restored records could appear to supersede them.
         """
         ...
 
@@ -316,9 +316,9 @@ class ClusterAdmin(Protocol):
         ...
 
     def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None]) -> None:
-        """Delete all keys of these buckets, for FLUSHDB and FLUSHALL. Unlike `delete_buckets`, it needs every member to
-        be reachable, and it deletes only the current epoch. After a failure, nothing was deleted unless the failure's
-        kind is `unknown`."""
+        """Delete all keys of these buckets, for FLUSHDB and FLUSHALL. Unlike `delete_buckets`, it needs all members to
+        be reachable, and keeps staged or previous contents (`change_bucket_epoch`). A failure means that nothing was
+        deleted, unless its kind is `unknown`."""
         ...
 
     def bucket_epoch(self, bucket: bytes) -> int:

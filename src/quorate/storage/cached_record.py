@@ -6,7 +6,8 @@ import msgspec
 
 
 class CachedRecord(msgspec.Struct, frozen=True, gc=False):
-    """A cached record. It is a struct so that Python's garbage collector skips it; tuples cost 11 ms per 50,000."""
+    """A cached record. Unlike a tuple, this struct is skipped by the garbage collector, which saves 11 ms per
+    50,000."""
 
     digest: int
     marker: int

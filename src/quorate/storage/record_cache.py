@@ -4,11 +4,9 @@ A warm read from the engine takes 5 to 10 µs, and each request reads on two or 
 
 Two dicts approximate LRU. Writes, and hits in the old dict, go to the young dict. Entries are evicted from the old one,
 newest first, and when it is empty the two swap. Popular keys enter each dict early, so they are evicted last. A hit in
-the young dict moves nothing.
+the young dict moves nothing. Dropping the old dict all at once would block the node for 10 to 20 ms per 25,000 records.
 
 Invariant: the cache holds what the engine will hold once the queued batch is written. A failed batch clears it.
-
-Rejected: dropping the old dict as a whole, because freeing 25,000 records blocks the node for 10 to 20 ms.
 """
 
 from __future__ import annotations

@@ -47,10 +47,11 @@ class ClientMemory:
         self.reading_bytes = 0
         """The bytes that running gets hold."""
         self.share_bytes = min(connection_bytes_max, bytes_max)
-        """A connection that holds as much as this begins no further command."""
+        """The current limit for each connection. One that holds this much starts no further command."""
 
     def hold(self, holder: Holder, size: int) -> bool:
-        """Record that `holder` now holds `size` bytes. If there is no room, returns False: it must free them."""
+        """Record that `holder` now holds `size` bytes. Returns False if there is no room; `holder` must then free
+        them."""
         before, since_ms = self._holders.get(holder, (0, 0.0))
         if size <= CLIENT_UNCOUNTED_BYTES:
             size = 0

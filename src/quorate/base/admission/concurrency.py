@@ -1,8 +1,8 @@
-"""Limits the requests in flight, so that an overloaded node serves some clients well instead of all too late.
+"""Limits the requests in flight, so that an overloaded node serves some clients promptly rather than all of them late.
 
-The limit grows while requests are fast, and shrinks when most take longer than `TARGET_MS`. Requests above it are
-refused before any work is done. A fixed limit would not do: the right one differs a hundredfold between machines and
-value sizes.
+The limit grows while requests are fast, and shrinks when most take longer than `TARGET_MS`. Requests above the limit
+are refused before any work is done. A fixed limit would not do: the right one differs a hundredfold between machines
+and value sizes.
 """
 
 from __future__ import annotations

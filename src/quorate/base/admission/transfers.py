@@ -66,15 +66,15 @@ class Transfers:
 class TransferShare:
     """Limits the share of a node's time that bootstrap and restore take.
 
-    While the node serves clients, each step is followed by a pause in proportion to its duration. Steps are short, and
-    a request waits for at most one. `BackgroundAdmission` does not fit here: any transfer raises the clients' p99
-    latency enough to keep that controller at its minimum rate.
+    While the node serves clients, each step is followed by a pause in proportion to its duration. Other background work
+    slows down when clients' p99 latency rises (`BackgroundAdmission`). Transfers cannot use that rule: they always
+    raise the p99, so they would always run at the minimum rate.
     """
 
     def __init__(self) -> None:
         self.has_clients = False
         self.disk_is_behind = False
-        """True if the engine would soon refuse clients' writes."""
+        """True if the storage engine has such a backlog that it will soon refuse clients' writes."""
         self._due_ms = float("-inf")
 
     def on_step(self, began_ms: float, ended_ms: float, size_bytes: int, percent: int) -> None:

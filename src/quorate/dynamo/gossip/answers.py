@@ -1,4 +1,4 @@
-"""Awaitable questions to other members, for coroutines. `gather` has the form with callbacks."""
+"""Lets a coroutine send a request to other members and await their replies. It wraps `gather.ask`."""
 
 from __future__ import annotations
 

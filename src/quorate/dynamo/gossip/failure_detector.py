@@ -49,7 +49,7 @@ longer, the peer counts as slow until the old minimum expires."""
 NEAR_MS: Final = 5.0
 """A peer within this distance is near: its distance affects the order of reads, but extends no timeout."""
 FARTHER: Final = 2.0
-"""Reads ask peer B after peer A only if B's fastest answer takes this many times as long as A's usual one."""
+"""A peer counts as farther than another if even its fastest answer takes this many times the other's usual latency."""
 FARTHER_MIN_MS: Final = 2.0
 """In addition to the ratio `FARTHER`, the two peers' round trips must differ by at least this much."""
 JITTER: Final = 1.25
@@ -103,8 +103,8 @@ class FailureDetector:
         self.distant: dict[int, float] = {}
         """The expected round trip of each peer that is farther away than `NEAR_MS`."""
         self.farther: dict[int, int] = {}
-        """Maps each peer that is clearly farther than the nearest ones to its distance group. Reads ask group 1 before
-        2."""
+        """Ranks the peers that are clearly farther than the nearest ones: 1, 2, ... by distance. Reads ask low ranks
+        first."""
         self.suspects: dict[int, bool] = {}
         """The connected peers that are suspected. Empty in a healthy cluster."""
 
@@ -137,8 +137,8 @@ class FailureDetector:
         self._silence.forget(peer)
 
     def on_answer(self, peer: int, latency_ms: float, weight: int = 1) -> None:
-        """Record that `peer` answered after `latency_ms`. Only a sample is timed, so this counts as `weight`
-        answers."""
+        """Record that `peer` answered after `latency_ms`. Not all answers are timed, so this one stands for `weight` of
+        them."""
         state = self._peers.get(peer)
         if state is None:
             return
@@ -234,8 +234,7 @@ class FailureDetector:
         return max(0.0, waited_ms - self.distant.get(peer, 0.0))
 
     def _farther_peers(self) -> dict[int, int]:
-        """Compute `farther`. A new group begins where a peer's best latency clearly exceeds the last group's usual
-        one."""
+        """Group the peers by distance, and return the rank of each peer outside the nearest group."""
         known = {peer: state for peer, state in self._peers.items() if state.distance_ms < inf}
         least_ms = {peer: state.latency_ms if peer in self.slow else state.distance_ms for peer, state in known.items()}
         farther: dict[int, int] = {}

@@ -69,7 +69,8 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
     confirmed: RingRank
     """The rank of the newest ring that the node has stored durably. The node never returns to an older ring."""
     bootstrapped: RingRank
-    """The rank of the ring that began the last membership change whose data the node has copied; (0, 0) if none."""
+    """The rank of the ring that began the latest membership change for which this node has finished copying data, or
+    (0, 0)."""
     leaving: bool
     """Unused and always false. The field keeps its place in the wire format."""
     peer_address: Text
@@ -89,7 +90,7 @@ class MemberState(msgspec.Struct, array_like=True, frozen=True):
 
     number: Number
     id: Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
-    """The member's UUID. It is needed because a member of another ring may have the same number."""
+    """The member's UUID. The number alone is not enough, because a node of another ring may have the same one."""
     generation: Annotated[int, msgspec.Meta(ge=0, le=GENERATION_MAX)]
     """Increases each time the member starts (`next_generation`)."""
     sequence: Annotated[int, msgspec.Meta(ge=0, le=SEQUENCE_MAX)]
@@ -275,9 +276,9 @@ class Gossip:
     """One node's side of the protocol: its own state, its table, and its answers to messages."""
 
     def __init__(self, number: int, id: str, generation: int, facts: MemberFacts) -> None:
-        """Take `generation` from `next_generation`, and call `set_ring` before the first round.
+        """Create the gossip state of member `number`. Raises `CallerError` if `facts` are too long.
 
-        Raises `CallerError` if `facts` are too long.
+        The caller gets `generation` from `next_generation`, and must call `set_ring` before the first round.
         """
         self._own = MemberState(number, id, generation, 0, facts)
         self._own_encoded = encode_state(self._own)

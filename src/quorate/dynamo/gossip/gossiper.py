@@ -59,7 +59,7 @@ class GossipRounds:
         self._own = own
         self._software = software
         self.bootstrapped: RingRank = NOT_BOOTSTRAPPED
-        """The rank of the ring that began the last membership change whose data this node has finished copying."""
+        """Identifies the last membership change for which this node has copied all data, by the change's first ring."""
         self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
         self.on_ring()
 
@@ -121,7 +121,7 @@ class GossipRounds:
             self._ports.transport.send(begun[0], replace(begun[1], wall_ms=self._ports.clock.wall_ms()))
 
     def _next_generation(self) -> int:
-        # None if damaged: the wall clock then sets the generation.
+        # A damaged stored generation reads as None. The new generation then comes from the wall clock alone.
         raw = load_whole(self._ports.engine, GENERATION_KEY)
         previous = 0 if raw is None else int.from_bytes(raw, "big")
         generation = next_generation(previous, self._ports.clock.wall_ms())

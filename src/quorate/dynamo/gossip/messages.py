@@ -13,7 +13,7 @@ class ProbeReply(PeerMessage, frozen=True, tag=17):
 
 
 class Probe(PeerMessage, frozen=True, tag=16):
-    """A ping. The failure detector sends it to measure a peer that reads avoid, such as a slow or distant one."""
+    """A ping. It measures the latency of a slow or distant peer, which gets too few reads to be measured otherwise."""
 
     id: Count
 

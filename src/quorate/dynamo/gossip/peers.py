@@ -19,7 +19,7 @@ from quorate.net.messages import PeerMessage
 from quorate.net.requests import TICK_MS, RequestTable
 
 LATE_MS: Final = TICK_MS / 2
-"""If the request timer fires later than this, skip the check for unresponsive peers: their answers may be unread."""
+"""If the timer fires more than this late, skip the check for unresponsive peers: this node may be the slow one."""
 OPERATIONS_CHECKED_MAX: Final = 512
 """One check for unresponsive peers examines at most this many of the oldest requests in flight."""
 
@@ -77,7 +77,7 @@ class Peers:
         return self._healthy_first(members, self.detector.farther)
 
     def in_order(self, members: tuple[int, ...]) -> list[int]:
-        """Return the connected `members`, healthy ones first. Ignoring distance makes all nodes prefer the same one."""
+        """Return the connected `members`, healthy ones first. Distance is ignored, so all nodes get the same order."""
         return self._healthy_first(members, self.detector.slow)
 
     def _healthy_first(self, members: tuple[int, ...], later: Mapping[int, int]) -> list[int]:
@@ -134,7 +134,7 @@ class Peers:
             self.disconnected.setdefault(member, now_ms)
 
     def on_round_trip(self, member: int, is_read: bool, waited_ms: float, weight: int, now_ms: float) -> None:
-        """Record the latency of a replica's answer. Only a sample is timed, so this answer counts `weight` times."""
+        """Record the latency of a replica's answer. Only some answers are timed, so each counts `weight` times."""
         self.detector.on_answer(member, waited_ms, weight)
 
     def on_stall(self, now_ms: float) -> None:

@@ -101,7 +101,7 @@ class Handoff:
         if now_ms < self._detour_ms.setdefault(replica, now_ms + self._ports.options.hint_home_awaited_ms):
             return False
         if 2 * sum(map(self._peers.connected, self._view.other_numbers)) + 2 < len(self._view.names):
-            return False  # This node reaches only a minority, so it, not the replica, is cut off.
+            return False  # This node reaches only a minority, so it is probably the one that is cut off.
         self._detour_ms[replica] = now_ms + DETOUR_INTERVAL_MS
         return True
 
@@ -188,7 +188,7 @@ class Handoff:
         return [delivery.replica]
 
     def _message(self, number: int, member: int, key: bytes, hint: Hint, timeout_ms: int) -> PeerMessage:
-        """Build the `Write` that delivers a hint. It has the bucket's current flags, since old ones may drop
+        """Build the `Write` that delivers a hint. It has the bucket's current flags: outdated ones could drop
         siblings."""
         return Write(number, timeout_ms, self._view.version, key, hint.body, self._view.bucket_of(key).flags)
 

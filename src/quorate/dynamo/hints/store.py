@@ -50,7 +50,8 @@ class HintStore:
         self.size_bytes = 0
         self.by_replica: dict[int, Backlog] = {}
         self.in_memory: Counter[bytes] = Counter()
-        """The keys of writes that this node is resending from memory. `holds` treats them as hints."""
+        """The keys of writes that this node is resending from memory, without a stored hint. `holds` is true for them
+        too."""
         for stored_key, stored in ports.engine.scan(Space.HINTS, b"", b"\xff\xff\xff"):
             self._add(split_hint_key(stored_key)[0], 1, len(stored_key) + len(stored))
 

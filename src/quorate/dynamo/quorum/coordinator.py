@@ -89,8 +89,8 @@ class Coordinator:
             why = "no replica of this key could be reached"
             get.reply(self.load.get_failed(self.peers.failure("unavailable", why, list(placement.read_replicas))))
             return
-        # If this node cannot hold hints for the key (say, in another region), its own empty answer must not count
-        # towards r. So require one more answer.
+        # This node's own empty answer counts towards r. If it cannot hold hints for the key (say, it is in another
+        # region), that answer means nothing, so require one more.
         r = get.r if placement.may_act_as_fallback else get.r + 1
         self.new_get(get.bucket, placement, get.key, r, get.timeout_ms).start(get.reply)
 
@@ -114,8 +114,7 @@ class Coordinator:
         put.reply(self.load.put_failed(failure))
 
     def _refuse_unchecked(self, put: Put, failure: Failure) -> None:
-        """Refuse a put that failed the first checks. A subclass may check further, and report a permanent error
-        instead."""
+        """Refuse a put with `failure`. A subclass may first check whether the put is invalid, and report that."""
         self.refuse(put, failure)
 
     def _route(self, put: Put, size_bytes: int) -> None:
@@ -126,8 +125,7 @@ class Coordinator:
             self._forward_put(put)
 
     def _is_good_coordinator(self, put: Put) -> bool:
-        """True if this node is a replica of the key. False if it is bootstrapping and the put needs its missing
-        data."""
+        """True if this node is a replica of the key, and is not still bootstrapping data that the put needs."""
         bootstrap = self.parts.bootstrap
         if put.partition not in bootstrap.partitions:
             return put.placement.coordinates

@@ -88,7 +88,7 @@ class ForwardOperation:
             self.parts.rings.when_newer(self.version, self._restart)
         elif kind == "stale":
             self._give_up()
-        # Retry after an overload only within the retry budget, or the shed load would overload the other replicas.
+        # Retries after an overload are rationed. Otherwise the load that one replica sheds would overload the others.
         elif self.candidates and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
             self._next_target()
         elif self.may_have_arrived and self.is_put:

@@ -39,8 +39,8 @@ class ForwardTarget:
                 parts.ports.transport.send(member, ForwardReply(message.id, Failure("stale", "the ring has moved on")))
                 return
         if type(message) is not ForwardGet and not self._is_new(member, message.id):
-            # Drop the duplicate write. If the original was refused, the client was told "not done", which must stay
-            # true.
+            # Drop a duplicate write. If the original was refused, running the duplicate would apply a write that the
+            # client knows as failed.
             parts.ports.count("forwards_repeated")
             return
         try:

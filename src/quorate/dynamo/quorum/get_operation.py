@@ -38,7 +38,7 @@ NO_ROOM: Final = "requests of other clients take up all memory for large values 
 
 
 class _Unreadable(Exception):
-    """The answer with this digest cannot be decoded or merged."""
+    """Raised when a replica's record cannot be decoded or merged. `digest` identifies that record."""
 
     def __init__(self, digest: int) -> None:
         super().__init__()
@@ -67,7 +67,7 @@ class GetOperation(GetTally):
         timeout_ms: int,
         outcomes: RequestOutcomes | None = None,
     ) -> None:
-        """`restart` serves the get again if the ring changes."""
+        """`restart` is the callback that runs the get again from the start if the ring changes."""
         self.parts, self.restart, self.bucket, self.placement, self.key = parts, restart, bucket, placement, key
         self.timeout_ms = timeout_ms
         self.version = parts.view.version
@@ -162,7 +162,7 @@ class GetOperation(GetTally):
         if member == ports.number:  # This node is bootstrapping, so it asks itself only as a last resort.
             self._act(self._read_here())
             return
-        remaining_ms = max(1, self.timeout_ms)  # Digests are requested first, so the whole time limit is left.
+        remaining_ms = max(1, self.timeout_ms)  # Only a get's first requests ask for digests, so no time has passed.
         if full:
             self.outcomes.asked_late(member)
             remaining_ms = max(1, int(self._remaining_ms()))
@@ -284,7 +284,8 @@ class GetOperation(GetTally):
     # --- Merging and replying ---
 
     def _finish(self) -> int:
-        """Merge the R answers and reply. Returns DONE, or the next step if they prove unreadable or inconclusive."""
+        """Merge the R answers and reply. Returns DONE, or what to do next if a record is unreadable or "not found" is
+        unproven."""
         try:
             record = self._merge()
         except _Unreadable as found:
@@ -436,6 +437,7 @@ class GetOperation(GetTally):
                     parts.ports.count("records_not_repaired")
 
     def _is_held_back(self) -> bool:
-        """True if this node's copy of the partition was restored from an old state, and may contain deleted values."""
+        """True if this node's copy of the key's partition was restored from an old state, and may contain deleted
+        values."""
         held_back = self.parts.bootstrap.held_back
         return bool(held_back) and int.from_bytes(self.key[:2], "big") in held_back

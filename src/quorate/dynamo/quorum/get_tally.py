@@ -110,7 +110,8 @@ class GetTally:
         return sum(member not in self.incomplete for member in self.answers) >= self.needed_for_absence
 
     def hear_more(self) -> int:
-        """Undo the verdict DONE, because no answer has a value and too few prove "not found". Returns the next step."""
+        """Continue a finished get that found no value, but has too few answers to prove "not found". Returns the next
+        step."""
         if self.unasked:
             self.decided = False
             return ASK_ANOTHER

@@ -69,7 +69,7 @@ class Load:
         self.read_latency = LatencyQuantile(10.0)
 
     def observation_weight(self, read: bool) -> int:
-        """Count a request, and decide whether to measure its latency. Returns its weight in the sample, or 0 for no."""
+        """Count a request. Returns 0 if it is not to be timed, or else how many requests its latency stands for."""
         self.requests_made += 1
         every = self.observed_every
         if every > 1 and self.requests_made % every:

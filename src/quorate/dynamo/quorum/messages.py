@@ -29,8 +29,8 @@ FLAG_REPLACES_ALL: Final = 8
 FLAG_CHANGES_ELEMENTS: Final = 16
 """The write changes a counter or collection. If the replica has changes that the write lacks, it returns its record."""
 FLAG_KEEPS_ELEMENTS: Final = 32
-"""Limits `FLAG_REPLACES_ALL`: the write keeps the elements that its client has not read. It is set for a put with a
-context in a last-write-wins bucket."""
+"""With `FLAG_REPLACES_ALL`: do not replace the elements that the client has not read. Set for a put with a context in a
+last-write-wins bucket."""
 FLAG_REGISTER: Final = 64
 """The bucket has `conflicts=none`, so the record with the greater Paxos ballot wins (`node.consensus`)."""
 FLAG_MAJORITY: Final = 128
@@ -50,8 +50,8 @@ class Conflict(PeerReply, frozen=True, tag=56):
     """Describes the missed versions: the replica's version vector, their latest timestamp, and the ids of the writes
     that they replaced. The coordinator then sends a second write that replaces them (`node.plain.second_round`)."""
     held: Body = b""
-    """If the write changed elements: the record that the replica held before. If a put overwrote a large collection
-    with too many counters to list in `others`: a reference to that collection's pages (`node.pages.conflicts`)."""
+    """For a write to a counter or collection: the replica's record before the write. For a put that overwrote a large
+    collection: a reference to its pages, if its counters do not fit in `others` (`node.pages.conflicts`)."""
 
 
 class Write(PeerRequest, frozen=True, tag=1):

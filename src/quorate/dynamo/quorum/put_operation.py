@@ -79,8 +79,7 @@ class PutOperation(PutTally):
         self.waits = False
         """True while a subclass delays the reply, although W nodes have acknowledged."""
         self.successor: PutOperation | None = None
-        """The operation that resends this put after a ring change. `on_committed` passes it the local write's
-        outcome."""
+        """The operation that resends this put after a ring change. It is told the outcome of this one's local write."""
         self.outcomes = RequestOutcomes(parts, read=False) if outcomes is None else outcomes
         parts.load.in_flight += 1
         parts.load.in_flight_bytes += len(record.body)
@@ -98,9 +97,10 @@ class PutOperation(PutTally):
     # --- The local write ---
 
     def start(self, marker: int, replaced: int) -> None:
-        """Store the record locally, as a hint if this node is a fallback. The other nodes get it after that.
+        """Store the record locally (as a hint, if this node is a fallback), and then send it to the other nodes.
 
-        `marker` is stored with the record (`dynamo.versions.actor`). `replaced` is the digest of the old record.
+        `marker` says under which id this node may write the key again (`dynamo.versions.actor`). `replaced` is the
+        digest of the old record.
         """
         storage, synced = self.parts.storage, self.bucket.synced
         # Send the record before the slow fsync. That is safe: after a power cut this node uses a new id in version
@@ -188,7 +188,7 @@ class PutOperation(PutTally):
         if status == _OK:
             self._act_on(self._count_copy(member, self._replica_of(member)))
         elif status == _OVERLOADED:
-            # Ask a fallback only within the retry budget, or the load that one node sheds would overload the next.
+            # Retries after an overload are rationed. Otherwise the load that one node sheds would overload the next.
             self._on_lost(member, self.parts.load.retries.take())
         elif status == _STALE_RING and not self.decided:
             self.parts.rings.when_newer(self.version, self._restart)

@@ -41,8 +41,7 @@ class PutPlan:
         replicas."""
 
     def lacks(self, needed: Sequence[int]) -> int:
-        """How many copies this plan is short of `needed`. During a ring change: the worse of the old and new
-        replicas."""
+        """How many more copies are needed to reach `needed`. During a ring change, the larger of the two shortfalls."""
         return max([wanted - held for wanted, held in zip(needed, self.copies, strict=True)])
 
 
@@ -91,7 +90,7 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
 def _copies(placement: Placement, covered: list[int], gone: Sequence[int]) -> tuple[int, ...]:
     """Count the replicas in `covered`, which get a copy. During a ring change, count old and new replicas separately.
 
-    For each unreachable replica in `gone`, its set may count one copy of the other set instead (see `put_tally`).
+    An old replica in `gone` (unreachable) may be replaced by a copy on a new replica, and vice versa (`put_tally`).
     """
     if not placement.sides:
         return (len(covered),)

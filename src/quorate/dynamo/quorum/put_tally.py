@@ -34,7 +34,8 @@ class PutTally:
         self.failed: list[int] = []
         self.decided = False
         self.joint: JointPutTally | None = None
-        """While the partition moves, this tally of both sides decides the put. Otherwise it is None."""
+        """Decides the put while its partition moves, by counting W on the old and on the new replicas. Otherwise
+        None."""
 
     def on_acknowledged(self, member: int) -> int:
         """Count a durable copy at `member`. Returns SUCCEED if that makes W."""
@@ -70,7 +71,7 @@ class PutTally:
             self.joint.await_also(member, replica)
 
     def lend(self, replica: int) -> int:
-        """Let each side that includes `replica` borrow a copy, because `replica` is unreachable and has no fallback."""
+        """Note that `replica` is unreachable and has no fallback, so that its sides may each borrow one copy."""
         if self.joint is None or replica in self.joint.gone:
             return WAIT
         return self._by_sides(self.joint.lend(replica))

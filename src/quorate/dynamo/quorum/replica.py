@@ -139,7 +139,8 @@ class Replica:
         return self._view.serves
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
-        # The send buffer has no room for the record. Send a short refusal, so that the coordinator need not time out.
+        # If the record does not fit in the send buffer, send a short refusal, so that the coordinator need not time
+        # out.
         if not self._send(member, reply) and reply.body:
             self._send(member, ReadReply(reply.id, Status.OVERLOADED))
 

@@ -17,7 +17,7 @@ class RequestOutcomes:
     __slots__ = ("_asked_late_ms", "_asked_ms", "_parts", "_read", "_reported", "started_ms", "weight")
 
     def __init__(self, parts: Parts, read: bool, weight: int = -1) -> None:
-        """By default, `Load` decides whether this request is timed. Pass `weight` if it has decided already."""
+        """`weight` is how many requests this one represents in the timed sample. By default, `Load` chooses it."""
         self._parts = parts
         self._read = read
         self.weight = parts.load.observation_weight(read) if weight < 0 else weight
@@ -28,8 +28,7 @@ class RequestOutcomes:
         self._reported: list[int] | None = None
 
     def split_off(self, weight: int) -> RequestOutcomes:
-        """Return a separate tracker for one request of a batch that this object tracks. `weight` moves to the new
-        one."""
+        """Return a separate tracker for one request of this batch. Its `weight` is subtracted from the batch's."""
         self.weight -= weight
         own = RequestOutcomes(self._parts, self._read, weight)
         own.started_ms = own._asked_ms = self.started_ms

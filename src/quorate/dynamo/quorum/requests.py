@@ -73,8 +73,7 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def is_paged(self) -> bool:
-        """True if the collection is large and stored outside its record, in pages. `elements` then only refers to
-        them."""
+        """True if the collection is large and stored in separate pages. `elements` then only points to those pages."""
         return type(self.elements[0].value) is Paged
 
 

@@ -80,7 +80,7 @@ class AntiEntropy:
         wanted: Collection[tuple[int, int]] | None = None,
         periodic: bool = False,
     ) -> Exchange:
-        """Prepare an exchange for `exchange_with`. The arguments are those of `Exchange`."""
+        """Create an `Exchange` with these arguments, without starting it. `exchange_with` runs it."""
         return Exchange(self._parts, peer, on_compared, self._needs_transfer, bucket, wanted, periodic)
 
     async def exchange_with(self, peer: int, exchange: Exchange) -> ExchangeFigures:
@@ -213,7 +213,7 @@ class Damage:
             self._at_begin.setdefault(key[0] << 8 | key[1], []).append(key)
 
     def on_compared(self, peer: int, partition: int, n: int) -> None:
-        """Record that `peer` agrees on a partition, for the buckets with placement `n` (`dynamo.ring.schemes`).
+        """Record that this node and `peer` agree on a partition. `n` selects the buckets (`dynamo.ring.schemes`).
 
         A damaged record is removed once all other replicas have been compared and none had a copy.
         """

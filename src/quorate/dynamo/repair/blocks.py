@@ -43,7 +43,7 @@ class BlockMerge:
         """The indexes of the records whose keys already existed here, or belong to a dropped bucket."""
 
     async def run(self, step: Callable[[], Awaitable[None]]) -> None:
-        """Store the block. `step()` is awaited before each piece of work, and may raise to end it."""
+        """Store the block. `step()` is awaited before each piece of work, and can abort the merge by raising."""
         await step()
         others = self._store_new()
         count = len(self._block) - len(others)

@@ -2,16 +2,16 @@
 
 A store that is empty, or was restored to an older state, would falsely answer "not found". So it *bootstraps*: it
 accepts writes, but answers reads of a partition with `NOT_READY` until it has compared that partition with every
-reachable replica, and with at least N − W + 1 of the others. With the defaults that is both. If one is dead, the
+reachable replica, and with at least N − W + 1 of the others (by default, both). If a needed replica is dead, the
 bootstrap waits until an operator declares it stopped, since it may hold the only copy of a write. A joining node copies
-its partitions by the same exchanges, before reads switch to it (`node.membership.plans.bootstrap`).
+its partitions in the same way, before reads switch to it (`node.membership.plans.bootstrap`).
 
 After a power failure, a store may lack its last writes, unless all buckets have `durability=fsync`. Its partitions are
-*suspect*: they bootstrap too, but do not wait for replicas that are down (`node.consensus.votes` does).
+*suspect*: they bootstrap too, but do not wait for replicas that are down (unlike `node.consensus.votes`).
 
 A replica that was unreachable also answers `NOT_READY` while a reachable peer still has hints for it.
 
-A *scheme*, or `n`, identifies the buckets that have the same replicas, usually by their N (`dynamo.ring.schemes`).
+A *scheme* `n` is a group of buckets that have the same replicas. Usually `n` is their N (`dynamo.ring.schemes`).
 
 Invariants: the list of bootstrapping partitions survives a crash. Keys with a single replica are always served, and so
 is a new cluster in which all members report that they are empty.
@@ -72,7 +72,7 @@ class Bootstrap:
         self._compared: dict[int, bool] = {}
         """The partitions that were compared in this iteration of the event loop."""
         self._refusing: dict[int, bool] = {}
-        """The peers whose last exchange failed before anything was compared."""
+        """The peers whose last anti-entropy exchange with this node failed before anything was compared."""
         self.owing: dict[int, bool] = {}
         """The peers that have hints to deliver to this node."""
         self.held_back: dict[int, bool] = {}
@@ -207,12 +207,13 @@ class Bootstrap:
             self._compared[partition] = True
 
     def _look_at_compared(self) -> None:
-        """Check whether the partitions just compared are finished. Batching is cheaper: thousands may come together."""
+        """End the bootstrap of the partitions just compared, where possible. Thousands may be checked in one batch."""
         compared, self._compared = self._compared, {}
         self._look_at([partition for partition in compared if partition in self.partitions])
 
     def on_exchanged(self, peer: int, in_vain: bool) -> None:
-        """Check all partitions after an exchange, since peers, the ring or a bucket's n may have changed.
+        """Recheck all partitions after an anti-entropy exchange, since peers, the ring or a bucket's N may have
+        changed.
 
         `in_vain` is true if `peer` refused or timed out before anything was compared.
         """
@@ -262,7 +263,7 @@ class Bootstrap:
                     # because the voting replicas are elsewhere and may be unreachable.
                     replicas = placement.copies if self._ports.number in placement.copies else placement.read_replicas
                     missing = sources_awaited(replicas, sources, lost, out_of_reach, quorums)
-                    # No replica here had the data, so wait for other regions.
+                    # No replica in this region had the data, so wait for those in other regions.
                     if placement.far and not missing and not sources:
                         far = [peer for peer in placement.partners if peer not in replicas]
                         missing = [peer for peer in far if (peer, n) not in compared]
@@ -276,7 +277,7 @@ class Bootstrap:
         return [peer for peer in self._view.other_numbers if not self._peers.usable(peer) or peer in self._refusing]
 
     def waits_for(self) -> list[int]:
-        """The unreachable members that alone keep some partition from finishing its bootstrap."""
+        """The unreachable members that block the bootstrap of a partition that waits for no reachable one."""
         if not self.partitions or not self._view.serves:
             return []
         out_of_reach = self._out_of_reach()

@@ -57,7 +57,7 @@ log = logging.getLogger(__name__)
 SETTLE_MS: Final = 1_000.0
 """The wait before differing roots are compared again. Most writes reach all replicas in this time."""
 FILL_SETTLE_MS: Final = 20.0
-"""The shorter `SETTLE_MS` for a transfer within a region. The full wait would delay it by a second for each peer."""
+"""Replaces `SETTLE_MS` in a transfer within a region, where the full wait would cost a second for each peer."""
 FILL_SETTLE_PARTITIONS_MIN: Final = 256
 """`FILL_SETTLE_MS` applies only to rings with at least this many partitions. In a smaller ring each partition is so
 large that scanning one needlessly costs more than the full wait."""
@@ -89,9 +89,9 @@ class PartitionFigures:
     received: int = 0
     sent: int = 0
     left_out: int = 0
-    """The number of records that could not be moved."""
+    """The number of records that could not be sent to the peer or stored here."""
     immovable: int = 0
-    """How many of the records left out are unreadable or too large, so that no exchange will ever move them."""
+    """How many of the `left_out` records are unreadable or too large, so that no exchange can ever repair them."""
 
 
 @dataclass(slots=True)
@@ -181,7 +181,7 @@ class Exchange:
     def _shared(self, n: int) -> list[int]:
         """The partitions of scheme `n` that both nodes replicate, and that this exchange covers."""
         if self._storage.withholds_records():
-            return []  # Compare nothing while some records must not spread: the trees cannot exclude them.
+            return []  # Anti-entropy must pause, because peers must not receive some of this node's records yet.
         return [
             partition
             for partition, placement in enumerate(self._view.placements_of(n))
@@ -211,7 +211,8 @@ class Exchange:
             raise next((error for error in errors if isinstance(error, _ExchangeGivenUp)), errors[0])
 
     def _is_nearly_empty(self, n: int, partition: int) -> bool:
-        """True if a bootstrapping partition has so few records here that listing them beats descending its tree."""
+        """True if a bootstrapping partition has so few records here that listing them is cheaper than walking its
+        tree."""
         trees = self._storage.trees
         if not (self._needs_transfer(n, partition) and trees.ready(partition, n)):
             return False
@@ -233,7 +234,8 @@ class Exchange:
             self._in_progress.remove(partition)
 
     async def _differing(self, n: int, partitions: list[int]) -> list[int]:
-        """Compare the roots of `partitions`. Records those that are equal, and returns those to repair."""
+        """Compare the roots of `partitions` with the peer's. Reports the equal ones as compared, and returns those to
+        repair."""
         trees = self._storage.trees
         ready = [partition for partition in partitions if trees.ready(partition, n)]
         self.figures.unhashed += len(partitions) - len(ready)
@@ -275,8 +277,8 @@ class Exchange:
         keys_max = EXCHANGE_KEYS_MAX
         while leaves or every_leaf:
             after, used = await self._reconcile(found, leaves, after, limit, keys_max)
-            # The reply covered `used` of the listed keys. List at most twice as many next time, to avoid scanning keys
-            # that a full reply cannot reach.
+            # The peer's reply had room for only `used` of the listed keys. List at most twice as many next time, to
+            # avoid scanning keys in vain.
             if found.is_transfer:
                 keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))
             if after == limit:
@@ -395,7 +397,8 @@ class Exchange:
                 raise _PartitionGivenUp("the peer did not take what it wanted")
 
     def _body_to_send(self, found: PartitionFigures, key: bytes, received: dict[bytes, bytes]) -> bytes:
-        """The encoded record of `key`, or b"" if it is unsendable or equals the peer's. Raises `StorageError`."""
+        """The encoded record of `key`, or b"" if it cannot be sent or the peer already has it. Raises
+        `StorageError`."""
         try:
             stored = self._storage.records.read_written(key)
         except DamagedRecord:

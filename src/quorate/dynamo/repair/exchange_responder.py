@@ -147,7 +147,7 @@ class ExchangeResponder:
                 records.append((key, body))
                 size_bytes += len(key) + len(body)
                 if len(records) >= EXCHANGE_RECORDS_MAX and self._storage.values.may_have_pages(body):
-                    # End the reply early: the peer must fetch each large value's pages before a time limit.
+                    # Keep a reply with large collections short: the peer has limited time to fetch their contents.
                     return False
             return size_bytes < bytes_max and len(records) < count_max
 

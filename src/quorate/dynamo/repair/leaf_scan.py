@@ -29,11 +29,11 @@ See = Callable[[bytes, int, bytes], bool]
 
 
 class LeafScan:
-    """Scans some leaves of a partition's tree. `n` selects the buckets by placement (`dynamo.ring.schemes`)."""
+    """Scans some leaves of a partition's tree. `n` says which tree: usually that of the buckets with n replicas."""
 
     def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int], is_transfer: bool) -> None:
-        """With `is_transfer`, the scan serves a bootstrap: it has its own rate limit, and empty `leaves` selects
-        all."""
+        """`is_transfer` marks a scan for a bootstrap. It has its own rate limit, and reads all leaves if none are
+        given."""
         self._ports = parts.ports
         self._load = parts.load
         self._storage = parts.storage

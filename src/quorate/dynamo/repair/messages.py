@@ -1,4 +1,5 @@
-"""The messages of anti-entropy. `n` selects the buckets by their replica placement (`dynamo.ring.schemes`)."""
+"""The messages of anti-entropy. Buckets with the same replicas share Merkle trees, and the field `n` identifies such a
+group of buckets (`dynamo.ring.schemes`)."""
 
 from __future__ import annotations
 

@@ -81,8 +81,8 @@ class Trees:
         """`default_scheme` applies to most buckets. `special` maps each of the others to its own scheme."""
         self.forests: dict[Scheme, Forest] = {}
         self.update: Update
-        """Call `update(key, old digest XOR new digest)` for every change of a record. An absent or damaged one has
-        0."""
+        """Call `update(key, old digest XOR new digest)` whenever a record changes. An absent or damaged record has the
+        digest 0."""
         self._take_shape({})
 
     # --- queries ---
@@ -240,8 +240,8 @@ class Trees:
         self._choose_update()
 
     def _choose_update(self) -> None:
-        """Point `update` at the fast path, unless a rebuild, a move, damage or a second scheme requires extra
-        checks."""
+        """Use the default forest's `update` directly, unless some records are unhashed, damaged or in another
+        forest."""
         usual = not (self.special or self._unhashed or self._moving or self._damaged)
         self.update = self._default.update if usual else self._update_with_care
 
@@ -329,8 +329,7 @@ class Trees:
             digests, last = self._digests(prefix, prefix_end(prefix), MOVED_RECORDS_MAX)
             count += len(digests)
             if last or damaged or self._holds_damaged(prefix):
-                # Rebuild the partition instead: it has too many records to move, or the old tree may lack a damaged
-                # one.
+                # Rebuild the partition instead: the bucket has too many records to move, or a damaged one.
                 self._discard(partition)
                 return count
             for key, digest in digests.items():
@@ -356,8 +355,8 @@ class Trees:
             digests[key] = self._digest(key, stored) if is_storage_key(key, self.partitions) else 0
             size_bytes += len(stored)
             last = key
-        # Overlay the queued writes, which the scan cannot see. A flush would run their callbacks in the middle of this
-        # step.
+        # Add the queued writes, which the scan cannot see. Flushing them instead would run their callbacks in the
+        # middle of this step.
         for key, queued in self._commits.queued_between(begin, upto):
             digests[key] = self._digest(key, queued) if queued is not None else 0
         return digests, last if upto != end else b""

@@ -23,7 +23,7 @@ Conflicts = Literal["siblings", "lww", "none"]
 Durability = Literal["os", "fsync"]
 
 COPIES_MAX = 3
-"""The limit up to which the default N grows with the number of hosts."""
+"""The default N grows with the number of hosts, up to this limit."""
 EACH = "each"
 """The value of `w` that requires a majority of the replicas in every region."""
 FOLLOW = "default"
@@ -114,7 +114,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return max(self.r, self.n - self.w + 1) if 2 * self.w > self.n else self.r
 
     def becoming(self, after: BucketProperties) -> dict[str, Any]:
-        """Return these properties as a dict. If a plan is changing them to `after`, `becomes` has the new values."""
+        """Return these properties as a dict. If `after` differs from them, the key `becomes` shows the pending
+        values."""
         document: dict[str, Any] = msgspec.to_builtins(self)
         if after != self:
             document["becomes"] = {"n": after.n, "r": after.r, "w": after.w}
@@ -191,8 +192,8 @@ class BucketTable(msgspec.Struct, frozen=True):
     buckets: dict[bytes, BucketSettings] = {}
     """The settings of each bucket that has any."""
     converts: bytes | UnsetType = UNSET
-    """The bucket (or `DEFAULTS`) whose `conflicts` setting the running plan changes. It is set only in the old table,
-    which the ring keeps until the plan ends."""
+    """The bucket (or `DEFAULTS`) whose `conflicts` setting the running plan changes. During a plan the ring holds an
+    old and a new table, and only the old one has this field."""
 
     def settings(self, bucket: bytes) -> BucketSettings:
         return self.defaults if bucket == DEFAULTS else self.buckets.get(bucket, NOTHING_SET)
@@ -232,11 +233,11 @@ class BucketTable(msgspec.Struct, frozen=True):
         return table
 
     def with_quorums_of(self, other: BucketTable, several_regions: bool = False) -> BucketTable:
-        """Return the table that applies while a plan runs: this new table, with the n, r, w and regions of the old,
+        """Return the table to use while a plan runs: this (new) table, with the n, r, w and regions of the old table
         `other`.
 
-        The bucket that the plan converts also keeps its old `conflicts`. So does a bucket that becomes
-        `conflicts=none`, if its old R or W was below a majority or if several regions store it.
+        A bucket also keeps its old `conflicts` if it is `other.converts`, or if it changes to `conflicts=none` and
+        either had an R or W below a majority or spans several regions.
         """
 
         def settings(name: bytes, mine: BucketSettings, theirs: BucketSettings) -> BucketSettings:

@@ -20,7 +20,7 @@ from quorate.base.members import Member
 HOST_CROWDING = 100
 ZONE_CROWDING = 1
 HOST_PENALTY_TOKENS = 4.0
-"""The penalty, in tokens, for dealing a member a token close to another token on the same host."""
+"""A member counts as this many tokens less behind its quota for each nearby token on its host."""
 ZONE_PENALTY_TOKENS = 1.0
 VARIATION_TOKENS = 1.0
 """The size of the pseudo-random term that varies the order of dealing."""

@@ -102,8 +102,8 @@ class Quorum(msgspec.Struct, frozen=True):
         return self.r + self.w > self.n
 
     def bootstrapped_min(self, after: int) -> int:
-        """How many replicas must hold the data before a plan may switch to this quorum, if it leaves `after`
-        replicas."""
+        """How many of the `after` replicas must have finished their bootstrap before a plan may switch to this
+        quorum."""
         return min(after, max(after - self.r + 1, self.w))
 
 

@@ -41,7 +41,7 @@ class Side(msgspec.Struct, frozen=True, omit_defaults=True):
     members: Members
     owners: Owners
     further: FurtherOwners = {}
-    """The owners in each region after the first, as in `Ring.further`."""
+    """The partitions' owners in every region except the first, as in `Ring.further`."""
 
 
 class Transition(msgspec.Struct, frozen=True):
@@ -59,8 +59,8 @@ class Transition(msgspec.Struct, frozen=True):
     stopped: Numbers = []
     """The members that the operator has declared lost. The plan waits neither for them nor for their data."""
     fills_next_first: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if the plan changes the region that orders commands such as LPOP for a bucket (`node.leases.first_region`).
-    The new region must then copy the old one's data first, because only the old one has seen all those commands."""
+    """True if the plan changes which region orders a bucket's commands such as LPOP (`node.leases.first_region`). The
+    new region must first copy the old one's data, because only the old one has seen all those commands."""
 
     @property
     def reads_before(self) -> bool:

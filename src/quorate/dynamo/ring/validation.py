@@ -14,7 +14,7 @@ from quorate.dynamo.ring.ring import Ring
 BALANCE_TOLERANCE = 0.05
 """The fraction by which a member's tokens may differ from its fair share. One token more or less is always allowed."""
 MEMBER_NUMBER_MAX = (1 << 16) - 1
-"""The highest member number. It must fit in 16 bits of an id in version vectors (`dynamo.versions.actor`)."""
+"""The highest member number. Version vectors have only 16 bits for it (`dynamo.versions.actor`)."""
 
 
 def check_partitions(partitions: int, members: int) -> None:

@@ -79,8 +79,8 @@ class Placement:
         self.copies: Replicas = ()
         """For a `conflicts=none` bucket whose consensus runs in another region: this region's non-voting replicas."""
         self.first_sides: tuple[Replicas, ...] = ()
-        """For each side, its replicas in the first region that stores the bucket. Empty unless several regions store
-        it."""
+        """The replicas, before and after any ring change, in the bucket's first region, which grants its leases
+        (`node.leases.first_region`). Empty if only one region stores the bucket."""
         self.spans_regions = False
         """True if the read replicas are in more than one region."""
         self.hands_over = False
@@ -112,8 +112,7 @@ class BucketView:
     )
 
     def __init__(self, properties: BucketProperties, quorum: Quorum, read: Quorum, placements: list[Placement]) -> None:
-        """`quorum` has the bucket's N, R and W. `read` has those that reads use, which differ only during a ring
-        change."""
+        """`quorum` holds the bucket's N, R and W. Reads use `read` instead, which differs only during a ring change."""
         self.properties = properties
         self.scheme = quorum.scheme
         self.placements = placements
@@ -151,8 +150,8 @@ class BucketView:
     def is_strict(self, placement: Placement) -> bool:
         """True if only replicas count towards W, and fallbacks do not.
 
-        A `w=each` bucket is also strict while the partition's requests move to another region, because its fallbacks
-        are all in the old region.
+        A bucket that writes to every region (`w=each`) is also strict while a ring change moves the partition to
+        another region, because its fallbacks are all in the old region.
         """
         return self.strict or self.converting or (self.every_region and placement.hands_over)
 
@@ -161,7 +160,7 @@ class BucketView:
         if not placement.sides:
             return (w,)
         if w == self.w or (w < self.w and self.every_region and placement.hands_over):
-            # During a move between regions, `w=each` needs both sides' full W, even if `w` is lower.
+            # While the partition changes regions, a `w=each` bucket needs the full W in both, even if `w` is lower.
             return self.w_of_sides
         return tuple([min(w, len(side)) for side in placement.sides])
 
@@ -242,7 +241,7 @@ class ClusterView:
         return self._placements.get(scheme, [])
 
     def quorums_read(self, scheme: Scheme) -> list[Quorum]:
-        """The N, R and W that reads now use, for the buckets whose replica placement is `scheme` (`schemes`)."""
+        """The N, R and W that reads now use, for each group of buckets whose replicas are placed by `scheme`."""
         return [self._on_read_side(quorum) for quorum in self.quorums if quorum.scheme == scheme]
 
     def named(self) -> dict[bytes, BucketView]:

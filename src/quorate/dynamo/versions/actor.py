@@ -51,7 +51,8 @@ def make_actor(member: int, epoch: int) -> Actor:
 
 
 def memberless_actor(number: int) -> Actor:
-    """An actor for records that no member has coordinated. Its member number is higher than any real one."""
+    """An actor for records that belong to no member, such as bulk-loaded ones. Its member number exceeds all real
+    ones."""
     return make_actor(0x7FFF, number & EPOCH_MASK)
 
 
@@ -70,10 +71,9 @@ def vouches(local_actor: Actor, floor_epoch: int, member: int) -> bool:
 
 
 def remembers(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
-    """True if the local clock `known` has every write that the clock `told` lists for `marker` or its member's later
-    actors.
+    """True if the local clock `known` includes this node's writes in `told`, a peer's or a client's clock.
 
-    If not, this node has issued dots that its record lacks, and reusing those actors could issue them again.
+    Only `marker` and this node's later actors are compared. If False, reusing them could repeat a dot.
     """
     end = (marker >> EPOCH_BITS) + 1 << EPOCH_BITS
     for actor, counter in told.items():  # noqa: SIM110 - as in `version_vectors`

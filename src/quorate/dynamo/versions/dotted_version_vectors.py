@@ -132,8 +132,7 @@ def is_live(sibling: Sibling, now_ms: int) -> bool:
 def own_expiry_ms(kind: int, expiry_ms: int) -> int:
     """The expiry that a client has set for a value (0: never), or -1 if the value follows its bucket's TTL.
 
-    Values from the first release never have the flag `BY_BUCKET`. They count as set by a client, so that an upgrade
-    does not make them expire.
+    Values from Quorate's first release count as set by a client, so that an upgrade does not make them expire.
     """
     return expiry_ms if kind % EXPIRY_CHANGED < BY_BUCKET else -1
 

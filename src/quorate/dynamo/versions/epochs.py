@@ -32,7 +32,7 @@ class _Persisted(msgspec.Struct, array_like=True):
     ceiling: int
     floor: int
     former_floor: int = 0
-    """If the floor is raised only until the peers confirm that this store is no old copy: its earlier value. Else 0."""
+    """The floor to go back to once the peers confirm that this store is not an old copy. 0 if there is none."""
 
 
 class Epochs:
@@ -133,8 +133,8 @@ class Epochs:
         return self._ceiling
 
     def _above(self, ceiling: int, certain: bool) -> int:
-        """Return an unused epoch, at least `ceiling`. Unless `certain`, a copy of this store may have used higher
-        ones."""
+        """Return an unused epoch, at least `ceiling`. Pass `certain=False` if a copy of this store may have gone
+        higher."""
         if not certain:
             # Skip a random number of epochs, so that two copies of one store differ even if the wall clock is behind.
             ceiling += self._rng.below(EPOCHS_SKIPPED_MAX)

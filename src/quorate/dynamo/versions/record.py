@@ -1,8 +1,8 @@
 """Encodes and decodes records (`record_types`). The same bytes are stored and sent.
 
 Invariants:
-- Siblings are sorted by dot (actor, counter), the clock covers them, and each has its own actor (but see `aliases`).
-  `decode_record` refuses other records.
+- Siblings are sorted by dot (actor, counter), the clock covers them, and no two share an actor, except in data from the
+  first release (`aliases`). `decode_record` refuses other records.
 - A sibling is the latest write of its actor, unless the key has or had *elements*: parts of a collection or counter.
 - The encoding is canonical: equal records have equal bytes, so replicas can compare hashes of the bytes.
 """

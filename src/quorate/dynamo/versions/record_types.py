@@ -46,8 +46,7 @@ Ended = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_CEILING)]
 VALUE: Final = 0
 TOMBSTONE: Final = 1
 BLIND: Final = 1
-"""A flag in `Sibling.kind`: the put had no context. It is only used with other flags, because 1 alone is
-`TOMBSTONE`."""
+"""A flag in `Sibling.kind`: the put had no context. It is never set alone, because a `kind` of 1 is `TOMBSTONE`."""
 BY_BUCKET: Final = 2
 """Added to `Sibling.kind` if the expiry comes from the bucket's TTL. It is added again each time a lower bucket TTL
 shortens the expiry, so that the shortened copy wins a merge."""
@@ -91,7 +90,8 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def origin(self) -> tuple[int, ...]:
-        """For an edit that keeps the TTL, such as APPEND: identifies the write that set it (`node.expiry.origins`)."""
+        """For an edit that keeps the TTL, such as APPEND: identifies the write that set the TTL
+        (`node.expiry.origins`)."""
         return () if self.kind == TOMBSTONE else self.deleted[:2]
 
     @property
@@ -137,13 +137,13 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     key_hash: Hash = 0
     """The hash of the key that the context belongs to, or 0 if that is unknown."""
     ended: Ended = ()
-    """The operation ids that the siblings read had ended (`Sibling.ended`). A put with this context ends them too."""
+    """The `Sibling.ended` ids of the siblings that the client read. A put with this context lists them as ended too."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
     """For a counter: the amount that the client read from each node's share. A put with this context subtracts it."""
     shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None
-    """The actors of the siblings that the client read, or None for all actors in `clock`. The other actors' writes were
-    already overwritten. If a coordinator repeats such a write (`node.plain.second_round`), a put with this context must
-    not replace it."""
+    """The actors of the siblings that the client read, or None for all actors in `clock`. If another actor's put is
+    written again (`node.plain.second_round`), a put with this context keeps it, because the client never saw that
+    value."""
     operations: Operations = ()
     """The operation ids of the siblings that were read. A put with this context also ends their other attempts."""
     since: Count = 0

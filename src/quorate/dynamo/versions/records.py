@@ -1,9 +1,10 @@
 """A replica's records: reading them, merging peers' records into them, and writing them.
 
-Invariants:
-- A merge loses no sibling and no clock entry, and creates no version.
-- A damaged record is reported, and never returned. Every change updates the Merkle trees.
-- A record's *marker*, the oldest actor that this node may reuse to write it (`actor`), never leaves this node.
+Each record is stored with a *marker*: the oldest of this node's ids in version vectors that a put of the key may reuse
+(`actor`). Markers never leave this node.
+
+A merge loses no sibling and no clock entry, and creates no version. A damaged record is reported, and never returned.
+Every change updates the Merkle trees.
 """
 
 from __future__ import annotations
@@ -286,8 +287,8 @@ class RecordStore:
             self._commits.put(key, None, False, lambda argument, durable: None, None)
 
     def replace_collected(self, key: bytes, digest: int, body: bytes, callback: CommitCallback, argument: Any) -> bool:
-        """Replace the record by `body`, a copy without garbage-collected tombstones. False if it no longer has
-        `digest`."""
+        """Replace the record by `body`, which is the same record after garbage collection of tombstones. Returns False
+        if the stored record no longer has `digest`."""
         try:
             stored = self.read(key)
         except DamagedRecord:

@@ -43,8 +43,8 @@ class Storage:
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
         self.versions = self._open_versions(ports)
         self.first_actor = 0
-        """While this node accepts writes cut off from all peers: the lowest version-vector id that those writes may
-        use. Otherwise 0. It lets `node.buckets.lone_spans` recognise those writes later."""
+        """Identifies the writes that this node accepts while it is cut off from all peers (`node.buckets.lone_spans`):
+        their ids in version vectors are at least this. 0 at other times."""
         self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.values = self._open_values(ports)
         self.records = RecordStore(ports, self.commits, self.cache, self.trees, self.hybrid_clock, self.values)
@@ -71,8 +71,7 @@ class Storage:
         return self._view.discards(key)
 
     def withholds_records(self) -> bool:
-        """True if anti-entropy must pause, because peers must not receive some records yet
-        (`node.transactions.withheld`)."""
+        """True if anti-entropy must pause. Only a subclass ever pauses it (`node.transactions.withheld`)."""
         return False
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:

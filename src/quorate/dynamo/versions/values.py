@@ -50,7 +50,7 @@ class Values:
         """Raise `StorageError` if `record` refers to pages that this node lacks."""
 
     def require_short_merge(self, key: bytes, record: Record) -> None:
-        """Raise `StorageError` if merging `record` would block the event loop too long, and must be prepared first."""
+        """Raise `StorageError` if merging `record` in one step would block the event loop for too long."""
 
     def fetch_pages(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
         """Fetch from `member` the pages that the record `body` refers to. The result is False if that failed."""

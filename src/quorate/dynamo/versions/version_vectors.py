@@ -17,8 +17,8 @@ from typing import Final
 from quorate.dynamo.versions.record import Actor, VersionVector
 
 BLOCK: Final = 64
-"""Each put reserves a block of this many counters, and uses the first. It uses the next if it must be written again
-(`node.plain.second_round`). A writer that has seen any counter of a block has seen that put."""
+"""Each put reserves a block of this many counters. It uses the first, and the next if it must be rewritten
+(`node.plain.second_round`). All counters of a block stand for the same put."""
 
 
 def end_of_block(counter: int) -> int:

@@ -126,8 +126,8 @@ class Batch:
                 self._pass_on(member, status, apart)
 
     def _pass_on(self, member: int, status: int, apart: list[int]) -> None:
-        """Give each separated request a copy of `member`'s reply to the batch. Those in `apart` get their own
-        replies."""
+        """Pass `member`'s reply to the batch on to the separated requests, except those in `apart`, which it answers
+        individually."""
         dispatch = self.node.peers.dispatch
         for place, request in enumerate(self.requests):
             if request.is_separate and place not in apart:
@@ -197,8 +197,8 @@ class Batch:
                 self._separate(place)
 
     def on_time(self) -> None:
-        """Separate all requests, because a replica is slow. The batch stays open while they run, to pass on late
-        replies."""
+        """Separate all requests, because a replica is slow. The batch stays open until they end, to pass late replies
+        on to them."""
         self.separate_all()
         table = self.node.peers.requests
         if any(number in table.pending for number in self.numbers()):

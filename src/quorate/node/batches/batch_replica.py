@@ -56,8 +56,8 @@ class BatchReplica:
         self._send(member, ReadBatchReply(number, _OK, apart))
 
     def _holds(self, key: bytes, digest: int) -> bool:
-        """True if the local record of `key` has this digest, unless this replica may lack writes or has yet to sync
-        it."""
+        """True if the local record of `key` has this digest. False if this replica may lack writes to the key, or is
+        still syncing the record to disk."""
         if self._bootstrap.may_lack_writes(key) or key in self._storage.registers.syncing:
             return False
         try:

@@ -50,7 +50,8 @@ class BatchedGet(Batched):
 
     def answer(self, node: NodeContext, now_ms: int) -> None:
         result = result_of(self.record, self.key, now_ms, False)
-        if self.is_one_string and result.siblings:  # Nothing has expired.
+        # Fast path: the record has a single plain value, which has not expired.
+        if self.is_one_string and result.siblings:
             node.load.measures.gets["ok"] += 1
         else:
             result = without_unread(node, self.key, self.record, result, now_ms)
@@ -83,8 +84,8 @@ class GetBatches:
         self._by_replicas: dict[tuple[int, ...], GetBatch] = {}
         self._turn = 0
         self._count = self._count_before = 0
-        """The number of gets in this iteration, and in the previous one that had any. If both are low, none are
-        batched."""
+        """The number of gets in this iteration, and in the last one that had any. Gets are batched unless both are
+        low."""
         self._requests_min = node.ports.options.batch_requests_min
         self._timeout_min_ms = int(node.ports.options.retry_ms)
 

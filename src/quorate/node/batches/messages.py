@@ -32,7 +32,7 @@ _body_of: Final = itemgetter(2)
 
 
 class ReadBatch(PeerRequest, frozen=True, tag=190):
-    """Asks a replica to confirm these (key, digest) pairs. Pair i stands for a `Read` with the id `id + 1 + i`."""
+    """Asks a replica whether its records have these digests. Pair i acts as a `Read` with the id `id + 1 + i`."""
 
     id: _BatchId
     reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]

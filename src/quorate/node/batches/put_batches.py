@@ -1,4 +1,4 @@
-"""Batches (`batch`) the puts that share a *commit*, one write to the local engine, and have the same replicas and w.
+"""Sends several puts in one message, if they have the same replicas, w and *commit* (write to the local disk).
 
 Like a single put, a batch is sent once its commit is written. A second put of a key in the same commit is not batched,
 so that the replicas get the two in order.
@@ -92,7 +92,7 @@ class PutBatches:
         self._commit = -1
         """The number of the commit that the batches in `_by_replicas` wait for."""
         self._count = self._count_before = 0
-        """The number of puts in this commit, and in the previous one that had any. If both are low, none are
+        """The number of puts in this commit, and in the last earlier commit with puts. If both are low, no put is
         batched."""
         self._requests_min = node.ports.options.batch_requests_min
         self._timeout_min_ms = int(node.ports.options.retry_ms)
@@ -128,8 +128,8 @@ class PutBatches:
         node.load.in_flight_bytes += len(put.body)
 
     def _follow_commits(self) -> None:
-        """Start new batches when a new commit begins. An older batch would send a new put before it is stored
-        locally."""
+        """Start new batches for each commit. A put in an earlier commit's batch would be sent before it is stored
+        here."""
         if self._commit != self._commits.number:
             self._commit = self._commits.number
             self._count_before, self._count = self._count, 0

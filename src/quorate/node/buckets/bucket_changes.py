@@ -140,8 +140,8 @@ class BucketChanges:
         return await self._result(bucket, changes, table.properties(bucket), found is not None, ends_ms)
 
     async def _withheld(self, before: BucketTable, after: BucketTable) -> Failure | None:
-        """Return a failure if the change would move keys to other replicas while those keys may hold only part of a
-        transaction. That state arises when members lose their disks."""
+        """Return a failure if the change would copy incomplete data to new replicas. After members have lost their
+        disks, a bucket may hold only some of a transaction's writes (`node.transactions.partial_transactions`)."""
         lost = await Wait(self._traces.lost_disks) if moves_any(before, after, UNUSED, None, 0) else None
         if lost is None or not lost.emptied:
             return None
@@ -236,8 +236,8 @@ class BucketChanges:
             await pause(self._ports, ASK_TIMEOUT_MS if self._view.version == version else ASK_INTERVAL_MS)
 
     def _needed(self, bucket: bytes, found: Survey) -> list[int]:
-        """The absent members that block a change of `conflicts`. An empty bucket for a new DynamoDB table needs none of
-        them."""
+        """The unreachable members that block a change of `conflicts`. None do if the bucket is empty and is becoming a
+        DynamoDB table."""
         is_new_table = _is_new_table(self._view.metadata, bucket)
         return [] if is_new_table and found.empty else found.absent
 
@@ -293,7 +293,7 @@ async def known_everywhere(ports: Ports, view: NodeView, peers: Peers, version: 
 
 
 def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
-    """Describe the buckets that the running plan changes: the defaults, then each bucket that differs from them."""
+    """The before and after settings of the buckets that the running plan changes, starting with the defaults."""
     quorums, former = metadata.quorums(), metadata.former
     followed, regions = quorums[DEFAULTS], regions_of(metadata.ring)
     converted = None if former is None else former.converts
@@ -333,7 +333,7 @@ def _following(
         return with_buckets(present, table)
     if found is None:
         raise CallerError("conflicts was changed at the same time; repeat the command")
-    # Prefer a plan even for an empty bucket: its first write may have arrived since the survey.
+    # Prefer a plan even if the bucket was found empty, because a write may have arrived since that check.
     if found.empty and (found.absent or not _may_plan(present)):
         merges = not (present.buckets.properties(bucket).serialised or table.properties(bucket).serialised)
         if merges or _is_new_table(present, bucket):

@@ -29,7 +29,7 @@ from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, sto
 from quorate.base.ranges import Bucket, Count
 
 ENTRIES_MAX: Final = 20_000
-"""The most buckets that can have their own `Entry`. A bucket gets one when it is deleted or loaded by name."""
+"""The most buckets that can have their own `Entry`. A bucket gets one when it is deleted or replaced individually."""
 FREED_TOGETHER_MAX: Final = 128
 NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has begun"
 
@@ -65,7 +65,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     closed_at: Count | UnsetType = UNSET
     """The ring version that added the buckets to `closed`."""
     freed: Count | UnsetType = UNSET
-    """The value of `closed_at` when entries were last removed. Every member had adopted that ring version."""
+    """The value of `closed_at` when entries were last removed. Epochs up to this id count as dropped unless in use."""
 
     def entry(self, name: bytes) -> Entry:
         return self.buckets.get(name, self.shared)
@@ -147,7 +147,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     def rolled_back(self, name: bytes, version: int) -> BucketEpochs:
         """Exchange the live and the previous epoch.
 
-        `ALL_BUCKETS` covers the buckets that were swapped in together, and have not been deleted or replaced since.
+        `ALL_BUCKETS` undoes the last swap of all buckets, except for those that were deleted or replaced after it.
         """
         named = self.entry(name)
         if named.previous is None:

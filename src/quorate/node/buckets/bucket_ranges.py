@@ -25,9 +25,9 @@ def first_bucket(engine: Engine, start: bytes, end: bytes) -> bytes:
 def live_records(
     engine: Engine, table: BucketEpochs, start: bytes, end: bytes, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Scan records like `Engine.scan`, but skip through deleted, replaced or staged bucket contents (`bucket_epochs`).
+    """Scan records like `Engine.scan`, but skip bucket contents that are deleted, replaced or still being loaded.
 
-    The first record of each skipped range is still yielded, so that the caller can count the seek against its work
+    The first record of each skipped range is still yielded, only so that the caller can count the seek against its work
     limit. The caller must not use that record.
     """
     while start < end:

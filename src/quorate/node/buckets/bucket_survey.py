@@ -43,7 +43,8 @@ async def survey(
     table = view.bucket_epochs
     changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
     if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
-        # Not provably empty: a load in progress, or replaced or recently deleted contents, may hold records.
+        # Count the bucket as not empty: records may exist from a running bulk load, or from contents that were replaced
+        # or recently deleted.
         return Survey(absent, False)
     # Check hints before records. A hint that is delivered between the two checks is then seen at least once.
     awaiting = peers.names(list(hints.by_replica))

@@ -127,8 +127,8 @@ class Conversion:
         return is_storage_key(key, view.ring.partitions) and view.bucket_of(key).converting and not view.discards(key)
 
     async def _spread_hints(self, rank: RingRank, pace: Pace) -> None:
-        """Send the bucket's hints to all replicas of their keys. Normal handoff is not enough: it could deliver a hint
-        to a replica whose walk has already passed that key."""
+        """Send the bucket's hints to all replicas of their keys. Hinted handoff could deliver a hint after the replica
+        has converted that key, which would leave the hint's write unconverted."""
         hints = self._storage.hints
         while any(map(self._is_converted, hints.in_memory)):
             await self._wait_to_continue(rank, RETRY_MS)
@@ -173,8 +173,8 @@ class Conversion:
         return self._streamer.ask_holders([member], entries, self._view.version, TIMEOUT_MS)
 
     def _settled(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
-        """`body`, rewritten so that every mode of `conflicts` reads the same value. None if the record must stay as it
-        is: rewriting a `conflicts=none` record would drop its Paxos ballot."""
+        """Rewrite `body` so that every mode of `conflicts` reads the same value. Returns None for a `conflicts=none`
+        record without concurrent versions, because a rewrite would drop its Paxos ballot."""
         bucket, record = self._view.bucket_of(key), decode_record(body)
         if bucket.serialised and len(record.siblings) < 2:
             return None
@@ -188,7 +188,7 @@ class Conversion:
         return encode_record(record) == body and not revives_elements(record, now_ms) and not attempts_in_doubt(record)
 
     async def _write_settled(self, key: bytes, body: bytes, version: int, rank: RingRank) -> bool:
-        """Write the settled form of `body` to all replicas. True if all have merged it."""
+        """Rewrite `body` with `_settled`, and send the result to all replicas. True if all have merged it."""
         now_ms, pages = self._ports.clock.wall_ms(), self._storage.pages
         record = self._settled(key, body, now_ms)
         if record is None:
@@ -213,10 +213,11 @@ class Conversion:
                 await self._wait_to_continue(rank, RETRY_MS)
 
     async def _spread(self, copy: Copy, rank: RingRank) -> bool:
-        """Merge `copy` into all replicas, and settle the merged record. False if the caller must try again.
+        """Merge `copy` into all replicas, then convert the result (`_write_settled`). False if the caller must try
+        again.
 
         The record is read back after the merge. So if two members send different copies of one key concurrently, at
-        least one of them settles a record that includes both.
+        least one of them converts a record that includes both.
         """
         key, version, copy = copy.key, self._view.version, self._refreshed(copy)
         if self._view.bucket_of(key).serialised:
@@ -243,8 +244,8 @@ class Conversion:
         )
 
     def _refreshed(self, copy: Copy) -> Copy:
-        """Reread the record if it is a large collection stored in separate pages: the pages that `copy` refers to may
-        have been freed since the scan. A hint keeps its pages, so it is returned unchanged."""
+        """Reread `copy` if it is a large collection: its contents are stored in separate pages, which may have been
+        freed since the scan. A hint's pages are not freed, so a hint is returned unchanged."""
         if copy.hint is not None or not may_be_paged(copy.body):
             return copy
         try:

@@ -1,12 +1,11 @@
-"""The rules of a *conversion*, which changes `conflicts` of a bucket that holds data.
+"""The rules of a *conversion*, which changes the `conflicts` mode of a bucket that holds data.
 
 Each key keeps the value that a plain read returned before: the latest live sibling. A tombstone or an expired value
 does not win over it, however late it is. Each mode resolves differing copies in its own way, so a *plan* (a ring change
 in stages) makes all copies equal before the mode changes:
 
 1. READ_OLD. The bucket keeps its mode, but writes need a majority without fallbacks, or all replicas in a
-   `conflicts=none` bucket. In a *walk*, each member sends its records and hints to all their replicas
-   (`node.buckets.conversion`).
+   `conflicts=none` bucket. In a *walk*, each member sends its records and hints to all their replicas (`conversion`).
 2. READ_NEW, once every member has finished. The bucket has its new mode.
 
 This is enough because a node refuses writes from an older ring. A node's walk therefore sees every copy from before the
@@ -16,17 +15,17 @@ undecided proposals on all replicas. Records lose their ballots before a bucket 
 
 Four cases need more care:
 
-- A delete with a context can miss a value that the walk has passed, and its tombstone would win in the new mode. So it
-  is backdated to just after what its context covers. Its `expiry_ms` holds the real time, from which `grace` counts.
-- A retried put can have several attempts. Each is a sibling. All stay, with the TTL that readers see, because the
-  second round of one attempt may remove the others. If a late attempt would beat the latest value, that value gets a
-  later time. A second round during the plan is therefore always a new event.
+- A delete's tombstone could beat a concurrent value in the new mode. So its timestamp is set to just after the writes
+  that its context covers. The actual time of the delete goes into `expiry_ms`, and the grace period counts from it.
+- A retried put can leave one sibling for each attempt. All stay, with the TTL that readers see, because a follow-up
+  write (`node.plain.second_round`) of one may remove the others. If a late attempt would beat the latest value, that
+  value's timestamp is raised. During the plan, a follow-up write therefore always creates a new version.
 - A record can hold *strings* (plain values, as siblings) and *elements* (of a collection or counter), which share one
-  TTL. Elements that expired through a concurrent string's TTL would return if that string were dropped. So the string
-  beats a tombstone. If it loses to another string, the walk or the restore removes those elements.
-- A concurrent string can also extend the TTL of elements. Their `Expiry` entries and the latest string then get the
-  key's TTL without a new event, since the longer form of an entry wins a merge. An entry that must become shorter gets
-  a time one tick later.
+  TTL. Elements that a string's TTL has expired would reappear if that string were dropped. So the string beats a
+  tombstone. If it loses to another string, the walk (or a restore from a backup) removes those elements.
+- A concurrent string can also extend the TTL of elements. That TTL is then copied into their `Expiry` entries and the
+  latest string. This needs no new version, since of two copies of an entry, the one with the longer TTL wins a merge.
+  To shorten an entry's TTL, its timestamp is raised by one.
 
 An empty bucket can change without a plan. The ring lists it as `switching`, which gives its writes the rules of
 READ_OLD. If it is still empty when every member uses that ring, it switches.
@@ -91,7 +90,7 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
 
 
 def _with_one_ttl(record: Record, now_ms: int) -> Record:
-    """Rewrite `record` so that its collection elements keep their TTL when only the latest sibling remains."""
+    """Rewrite `record` so that its collection keeps the same TTL after last-write-wins drops the older siblings."""
     if not record.siblings or not has_names(record.elements) or not has_key_epochs(record.elements):
         return record
     found = key_epoch_of(record, now_ms)
@@ -141,16 +140,15 @@ def _exact_expiry(element: Element, found: KeyEpoch) -> Element:
 
 
 def _prolonged_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Sibling:
-    """Return the sibling `one` with the key's TTL if it is `latest`, or another attempt of the same put. Other siblings
-    are returned unchanged. A later EXPIRE still overrides this TTL."""
+    """Give the key's TTL to the sibling `one`, if it is `latest` or a retry of the same put. A later EXPIRE still
+    overrides that TTL."""
     if one.dot != latest.dot and not 0 < one.operation == latest.operation:
         return one
     return replace(one, expiry_ms=found.expiry_ms) if found.own else with_bucket_expiry(one, found.expiry_ms)
 
 
 def without_revived_elements(record: Record, now_ms: int) -> Record:
-    """Remove the expired collection elements that would reappear if last-write-wins dropped the record's other
-    siblings.
+    """Remove the expired collection elements that would reappear once last-write-wins keeps only one sibling.
 
     `record` must be the result of `settled`. It must also be the merge of all replicas, because any replica may know a
     longer TTL. A large collection in separate pages is removed here only if all its members have expired;
@@ -165,8 +163,8 @@ def without_revived_elements(record: Record, now_ms: int) -> Record:
 
 
 def revived_members_before(record: Record, now_ms: int) -> int:
-    """A cut-off HLC time for a large collection, or 0 if none is needed. Older members have expired, but would reappear
-    if last-write-wins dropped the record's other siblings, so the caller must remove them."""
+    """Return the HLC time before which a large collection's members must be removed, or 0. They have expired, but would
+    reappear once last-write-wins keeps only one sibling."""
     if len(record.siblings) < 2 or not is_paged(record):
         return 0
     since = hidden_before(record, now_ms)
@@ -174,8 +172,8 @@ def revived_members_before(record: Record, now_ms: int) -> int:
 
 
 def revives_elements(record: Record, now_ms: int) -> bool:
-    """True if expired collection elements would reappear once last-write-wins drops the record's other siblings.
-    `record` must be the result of `settled`."""
+    """True if expired collection elements would reappear once last-write-wins keeps only one sibling. `record` must be
+    the result of `settled`."""
     return without_revived_elements(record, now_ms) is not record or revived_members_before(record, now_ms) > 0
 
 

@@ -36,8 +36,7 @@ log = logging.getLogger(__name__)
 RETRY_MS: Final = 1_000
 PASS_INTERVAL_MS: Final = 600_000
 LATE_RECORDS_MS: Final = 15_000
-"""How long after the first pass a second one follows a deletion. It removes records that were still in flight during
-the first."""
+"""The delay before a second pass after a bucket's deletion. That pass removes records that were still in flight."""
 
 
 class DroppedBuckets:
@@ -57,8 +56,8 @@ class DroppedBuckets:
         """A ring version. This node has finished the transactions in all buckets that were deleted or replaced up to
         that version."""
         self._passed = (0, 0)
-        """(`BucketEpochs.changed`, `drained_version`) as of the last complete pass. A new pass begins when either
-        changes."""
+        """The ring versions that the last complete pass saw: of the latest bucket deletion, and up to which all members
+        had finished transactions. A new pass begins when either changes."""
         self._due_ms = 0.0
         self._running = False
         self._peers.dispatch.register({DroppedAsk: self._on_ask, DroppedReply: self._peers.dispatch.on_reply})

@@ -211,9 +211,9 @@ class BucketEpochChanges:
 def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
     """Yield (members, acknowledgements needed) for each group of members that could accept a write to these buckets.
 
-    The bucket's w is ignored, because a request may ask for a lower one. Outside `conflicts=none`, a region with
-    several members counts as needing two: a single cut-off member loses no writes, because it copies them to the
-    bucket's new contents when it reconnects.
+    The bucket's w is ignored, because a request may ask for a lower one. In an always-writable bucket the result is 2,
+    although one member can accept a write: a member that was cut off alone copies its writes to the bucket's new
+    contents when it reconnects, so none is lost.
     """
     names = [DEFAULTS, *view.named()] if ALL_BUCKETS in buckets else buckets
     kinds: dict[object, BucketView] = {(one.scheme, one.serialised): one for one in map(view.bucket, names)}

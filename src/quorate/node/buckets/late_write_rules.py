@@ -2,18 +2,18 @@
 bucket. They land in an outdated *epoch*, or generation, of the bucket (`bucket_epochs`).
 
 A single node must accept a write with w=1, and the others cannot tell it from a node that is down. So a bucket may be
-deleted or replaced while one member of a region is away, and that member rescues its own late writes:
+deleted or replaced while one member of a region is away, and that member rescues its own late writes.
 
-1. A write with w=1 checks for *contact*: a recent answer from another member of the region. The command that changes
-   the bucket replies only after older contacts have run out, so a write with contact began before that reply.
-2. A write without contact is *lone*. The member records the period of such writes (a *span*), and makes them under a
-   new actor id, so that counter shards and HyperLogLogs hold only lone additions (`node.buckets.lone_spans`).
-3. On its next contact, the member copies its lone writes from outdated epochs into the live ones
-   (`node.buckets.late_writes`). They count as concurrent with the values there.
+Before a write with w=1, a member checks for *contact*: a recent answer from another member of its region. The command
+that deletes or replaces a bucket delays its reply until the absent member's contact has expired. So only writes without
+contact, or *lone* writes, can be late.
 
-The member does not copy the writes of a span that provably ended before the bucket changed. The proof compares two
-durations, each measured on one machine, so clocks need not agree. Without proof the writes stay, as they would after a
-DEL that could not see them.
+The member records each period of lone writes (a *span*). It makes them under a new actor id, which keeps them apart
+from its earlier writes (`node.buckets.lone_spans`). When contact returns, it copies them from outdated epochs into the
+current ones, as concurrent writes (`node.buckets.late_writes`).
+
+It skips a span that certainly ended before the bucket changed. That test compares durations, so clocks need not agree.
+In doubt the writes are copied, just as writes survive a DEL that did not see them.
 
 Two absent members could acknowledge writes together, so the command is then refused (`could_acknowledge`).
 """
@@ -37,7 +37,7 @@ from quorate.node.pages.page_set import PageSet
 from quorate.storage.element_types import Elements
 
 CONTACT_MS: Final = 700
-"""How long an answer from another member counts as contact, measured from the request."""
+"""A member counts as in contact for this long after sending a request that another member has answered."""
 REPLY_DELAY_MS: Final = 800
 """How long a command that deletes or replaces a bucket delays its reply if a member is away. This exceeds `CONTACT_MS`,
 so the absent member's contact has run out by the reply."""
@@ -100,8 +100,8 @@ def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[i
 def written_in(span: LoneSpan, pages: PageSet, record: Record, bucket_epoch: int) -> Record | None:
     """The part of `record` that this member has written since `span` began, or None. Raises `PagesMissing`.
 
-    The result uses new actor ids. With the original ids, its vector clock would overwrite this member's earlier writes,
-    which a restore may have put back into the live bucket.
+    The result uses new actor ids. With the original ids, merging it into the current bucket would erase this member's
+    earlier writes, if a restore has put them there.
     """
     actors: dict[Actor, Actor] = {
         actor: memberless_actor(xxh3_64_intdigest(b"%d %d" % (actor, bucket_epoch)))

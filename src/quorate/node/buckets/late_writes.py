@@ -1,8 +1,8 @@
-"""Copies *late writes*, which this node accepted while it had missed a bucket's deletion, into the live bucket.
+"""Rescues *late writes*: writes that this node accepted while cut off, unaware that their bucket had been deleted.
 
-`late_write_rules` has the rules. An *epoch* is one generation of a bucket's contents (`bucket_epochs`). This node's
-hints usually hold all late writes. Its records are read too, in case it crashed before it stored a hint. Neither is
-removed until the copying ends (`LoneSpans.holds`). Copying a write twice changes nothing.
+They are copied into the bucket's current *epoch*, or generation of contents (`late_write_rules` has the rules). This
+node's hints usually hold all late writes. Its records are read too, in case it crashed before it stored a hint. Neither
+is removed until the copying ends (`LoneSpans.holds`). Copying a write twice changes nothing.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class _Interrupted(Exception):
 
 
 class _Rescue:
-    """One pass that copies late writes into the bucket epochs that were live when the pass began."""
+    """One pass that copies late writes into the bucket epochs that were current when the pass began."""
 
     def __init__(
         self, node: NodeContext, lone_writes: LoneWrites, streamer: RangeStreamer, spans: list[LoneSpan]
@@ -198,8 +198,8 @@ class _Rescue:
         return max(ages_ms) + clock.monotonic_ms() - asked_ms if ages_ms else None
 
     def _copy(self, copy: Copy, span: LoneSpan) -> None:
-        """Copy the late writes in one record to the live bucket: into the local store if this node is a replica, and as
-        hints for the other replicas."""
+        """Copy the late writes in one record to the bucket's current epoch: into the local store if this node is a
+        replica, and as hints for the other replicas."""
         storage, (partition, stored, own_key) = self._storage, split_storage_key(copy.key)
         try:
             late = written_in(span, storage.pages.of(copy.key), decode_record(copy.body), bucket_epoch_of(stored))

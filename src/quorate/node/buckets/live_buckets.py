@@ -47,8 +47,7 @@ def is_refusal(result: object) -> bool:
 
 
 def _needs_live(request: GetRequest | PutRequest) -> bool:
-    """True if the request may run only in a live bucket epoch. Steps that finish a transaction may also run in a
-    retired one."""
+    """True if the request must be refused in a retired bucket epoch. False for the steps that finish a transaction."""
     step = request.step if isinstance(request, PutRequest) else None
     return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, RESERVE)
 
@@ -114,8 +113,8 @@ class LiveBuckets:
         if remaining_ms or request.delivery is not None or not is_ordinary(request.step):
             end(False)
         elif request.bucket.startswith(BUCKET_PREFIX):
-            # Do not wait on a DynamoDB table: the next ring may reset the deleted table's `conflicts=none`, which its
-            # writes need.
+            # A write to a DynamoDB table fails at once. The table was deleted, and the next ring may remove the
+            # `conflicts=none` setting that the write relies on.
             end(False)
         else:
             node.rings.when_newer(self._view.version, partial(end, True))
@@ -134,9 +133,8 @@ class LiveBuckets:
         return None
 
     def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
-        """True if the bucket of `key` was deleted or replaced, so the caller must fail the `waiting` requests with
-        `RETIRED`. Their callbacks are wrapped here, so that a request that has had no effect restarts in the live
-        epoch."""
+        """True if the bucket of `key` was deleted or replaced. The caller must then fail the `waiting` requests with
+        `RETIRED`. This wraps their reply callbacks, so that those that had no effect restart in the live epoch."""
         if not self._view.bucket_epochs.is_retired(split_storage_key(key)[1]):
             return False
         ended = [one for one in waiting if _needs_live(one.request)]

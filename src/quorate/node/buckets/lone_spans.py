@@ -1,6 +1,6 @@
 """Records *spans*: the periods in which this node accepted *lone writes*, made without contact to another member.
 
-The bucket may have been deleted or replaced in such a period, and the writes must then be copied to its new contents
+Other members may have replaced the bucket meanwhile. The lone writes must then be copied into the replacement
 (`late_write_rules`). A span reaches the disk no later than its first write, so a crash cannot keep a write and lose its
 span.
 """
@@ -24,7 +24,7 @@ keys that it writes."""
 
 
 class LoneSpans:
-    """Keeps the spans in memory and on disk, until their writes to replaced buckets are copied to the live ones."""
+    """Keeps the spans in memory and on disk, until their writes have been copied out of any replaced bucket."""
 
     def __init__(self, ports: Ports, view: NodeView, storage: Storage) -> None:
         self._clock = ports.clock

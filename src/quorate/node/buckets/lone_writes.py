@@ -1,7 +1,8 @@
-"""Decides whether a write with w=1 is *lone*: made while this node may have missed the deletion of its bucket.
+"""Detects *lone* writes: those with w=1, made while this node is cut off and may have missed their bucket's deletion.
 
-*Contact*, a recent answer from another member of the region, rules that out (`late_write_rules`). It is renewed in the
-background while w=1 writes arrive. After an idle period, a write waits for one answer, unless no member is reachable.
+A write is not lone if the node has *contact*: a recent answer from another member of its region (`late_write_rules`).
+While w=1 writes arrive, the node keeps asking for such answers. After an idle period, a write waits for one, unless no
+member is reachable.
 """
 
 from __future__ import annotations
@@ -70,8 +71,7 @@ class LoneWrites:
         members = self.to_ask()
         if members:
             self._ask_ms = now_ms + ASK_INTERVAL_MS
-        # This node is its region's only member. It needs no contact, because no bucket is deleted or replaced while it
-        # is away.
+        # The region's only member needs no contact: no bucket can be deleted or replaced while it is unreachable.
         elif not self.neighbours():
             self._on_contact(now_ms)
         for member in members:

@@ -1,8 +1,8 @@
-"""Removes expired collection elements that would reappear when a record's siblings are dropped.
+"""Removes a collection's expired elements before a change of `conflicts` drops the record's siblings.
 
-A sibling's TTL can be the only evidence that the elements have expired (`node.buckets.conversion_rules`). A large
-collection, stored as a tree of pages, gets a new tree without them, built in steps. Rewriting their TTL would not work:
-a merge with an older copy could restore the old TTL.
+A sibling's TTL can be the only evidence that the elements have expired, so they would reappear without it
+(`node.buckets.conversion_rules`). A large collection is a tree of pages, and gets a new tree without those elements.
+Marking them as expired would not work: a merge with an older copy could undo that.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: 
         return record
     pages = store.of(key)
     pages.selections = {}
-    # `LongSelection` means that a tree must first be filtered in steps. That happens at most once per element type.
+    # `LongSelection` means that a large collection must first be filtered in the background. Do that, and try again.
     while True:
         try:
             trimmed = without_older(pages, record, since)

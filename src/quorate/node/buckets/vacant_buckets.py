@@ -170,8 +170,8 @@ class VacantBuckets:
         return [name for name in names if name not in used] if self._is_settled() else []
 
     def _is_settled(self) -> bool:
-        """True if this node's store can show that a bucket is empty: the node is serving and not bootstrapping, and no
-        hints or records are moving."""
+        """True if this node can tell whether a bucket is vacant: it is serving and not bootstrapping, and no hints or
+        records remain to be transferred."""
         node, view = self._node, self._view
         is_whole = view.serves and not node.read_only_mode.reason and not node.bootstrap.partitions
         moves = bool(node.storage.hints.by_replica) or view.ring.transition is not None or self._has_guests()

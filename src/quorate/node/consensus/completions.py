@@ -36,7 +36,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(PutResult).decode
 
 _NEVER: Final = -1
-"""Lower than the number of any start of a node (`node.peers.incarnations`). Marks a sender without records."""
+"""A restart count below any real one (`node.peers.incarnations`). Marks a sender that has no completion records."""
 _TOO_LARGE: Final = b"\xc0"
 """Stored in place of a reply that is too large. It still shows that the write was applied."""
 _SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")
@@ -132,7 +132,8 @@ class CompletionRecords:
 
 
 def _without_values(before: GetResult) -> GetResult:
-    """Drop the values from `before`. An unconditional TTL change reports only whether the key existed, and its TTL."""
+    """Drop the values from a key's previous state. An unconditional TTL change needs only the key's existence and
+    TTL."""
     collection = before.collection
     if collection is not None:
         collection = replace(collection, elements=(replace(collection.elements[0], value=None),), marks=())

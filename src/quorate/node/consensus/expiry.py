@@ -26,7 +26,7 @@ def change_register_expiry(
         assert before is not None, "a TTL change returns the previous value"
         reply(ExpiryResult(before.siblings, before.collection, result.done))
 
-    # GETEX is sent with a condition, because only then does the reply that is stored for retries keep the value.
+    # GETEX must return the value even when retried. Only a conditional write stores the value for its retries.
     action, condition = (GET_AND_EXPIRE, IF_PRESENT) if request.strings_only else (ASSIGN, ALWAYS)
     changes = (Change(action, EXPIRY, request.expiry_ms, request.conditions),)
     put(

@@ -54,7 +54,7 @@ class RegisterReply(PeerReply, frozen=True, tag=59):
 
 
 class Renewal(PeerMessage, frozen=True, tag=60):
-    """Ask a member to propose a new ring version. A sender that has lost its Paxos state cannot vote until then."""
+    """Asks a member to propose a new ring version. The sender has lost its Paxos state, and needs one to vote again."""
 
     ring_version: Count
 
@@ -68,7 +68,7 @@ class WatchKey(PeerMessage, frozen=True, tag=90):
     seen: Context | None = None
     """The version that the watcher has read. None closes the watch."""
     since_ms: Count = 0
-    """Unix time at which the sender's oldest client began to wait. Watches wake in this order; 0 skips the queue."""
+    """When the sender's oldest client began to wait (Unix ms). Watches are notified oldest first; 0 skips the queue."""
 
     checks_key = True
 

@@ -81,8 +81,8 @@ class ConsensusPath(OrderedPath):
         others: list[WaitingRequest] = []
         for one in requests:
             if type(one.request) is PutRequest and one.request.origin_node is not None:
-                # Refuse a pop that was prepared for an always-writable bucket (`node.leases.origin_nodes`): the bucket
-                # now has `conflicts=none`.
+                # The sender prepared this pop while the bucket was still always writable (`node.leases.origin_nodes`).
+                # It now has `conflicts=none`, so refuse the pop.
                 one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
             else:
                 others.append(one)
@@ -119,7 +119,7 @@ class RegisterGet(ExtendedGet):
         return self.on_answer(own, digest, body)
 
     def _on_slow(self, waited_ms: float, hedge_ms: float, retry_ms: float) -> None:
-        """Ask the proposer instead of waiting, if one replica's copy does not count and the other replicas are late."""
+        """Hand the get to the proposer if one replica has failed to answer and the remaining ones are late."""
         lacks_vote = len(self.answers) + len(self.awaited) < len(self.placement.read_replicas)
         silent = self.node.peers.detector.silent
         are_late = waited_ms >= retry_ms or all(member in silent for member in self.awaited)
@@ -163,8 +163,8 @@ class RegisterForward(OrderedForward):
     def __init__(self, node: NodeContext, leases: Leases, put: Put) -> None:
         super().__init__(node, leases, put)
         request = request_of(put)
-        # A transaction's commit is never repeated here, even with a number: another transaction could block the repeat
-        # before it finds the stored reply.
+        # Never resend a transaction's commit. Another transaction could block the second attempt, which would then not
+        # learn that the first had succeeded.
         self._is_numbered = request.delivery is not None and is_ordinary(request.step)
         self._unknown = ""
         """The error message of the last replica that reported an unknown outcome; empty if none has."""
@@ -197,8 +197,8 @@ class RegisterForward(OrderedForward):
         return super()._may_try_next() and not self._is_next_proposer()
 
     def _may_retry(self) -> bool:
-        """True if the write may be resent. A stopped target needs no retry budget, which only protects slow
-        replicas."""
+        """True if the write may be resent. The retry budget protects slow replicas from extra load, so it does not
+        apply if the target has stopped."""
         if self._is_numbered and self._has_target_stopped():
             return True
         if self._is_numbered and self.job.placement.spans_regions:
@@ -221,8 +221,8 @@ class RegisterForward(OrderedForward):
         return first == own and self.job.partition not in node.bootstrap.partitions
 
     def _target_may_wait(self) -> bool:
-        """True for a lock request, which may queue at the proposer. The proposer must not be avoided as slow for that,
-        or the unlock would go to another replica."""
+        """True for a transaction's lock request, which may wait in the proposer's queue. That wait must not mark the
+        proposer as slow, or the unlock would be sent to another replica."""
         step = self.request.step
         return step is not None and step.action == RESERVE
 

@@ -62,8 +62,7 @@ def applied(value: RegisterValue, request: Request) -> Result | Blocked:
 def apply_once(
     node: NodeContext, ring_version: int, bucket: BucketView, key: bytes, value: RegisterValue, one: WaitingRequest
 ) -> Result | Blocked:
-    """Apply one request. Return an unknown outcome instead if it may be a retry of a write that the key has
-    forgotten."""
+    """Apply one request. If it may be a retry of a write whose id the key no longer lists, fail it as "unknown"."""
     request = one.request
     if not isinstance(request, PutRequest):
         return applied(value, request)
@@ -102,7 +101,7 @@ def _may_have_dropped_completion(view: NodeView, ring_version: int, delivery: De
 def encoded(
     view: NodeView, key: bytes, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot
 ) -> bytes:
-    """Encode `record`, the successor of `base`, with the flags that show multi-key transactions on this key
+    """Encode `record`, the successor of `base`. Its flags show whether a multi-key transaction has ever written the key
     (`node.transactions.traces`)."""
     pending, trace = value.pending, trace_of(base)
     if pending is not None:

@@ -59,7 +59,7 @@ BACKOFF_MS: Final = 8
 """Base of the random, exponential backoff between proposers that outbid each other."""
 BACKOFF_MAX_MS: Final = 200
 OUTBID_WAIT_MS: Final = 30
-"""How long an outbid proposer still waits for the remaining replicas."""
+"""How long a proposer that one replica has outbid still waits for the other replicas' answers."""
 _OK: Final = int(Status.OK)
 _BROKEN: Final = "an internal error has ended the request; the log has more"
 _TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
@@ -156,7 +156,7 @@ class RegisterOperation:
         self._body = b""
         """The encoded record of the latest proposal."""
         self._pages: PageSet | None = None
-        """The pages of a large collection write that `_precompute` has prepared; None once they are proposed."""
+        """The collection pages that `_precompute` has prepared for a large write; None once they are proposed."""
         self._push: PagesPush | None = None
         """The collection pages that the proposal adds. They are sent to the replicas before the record."""
         self._precomputations = 0
@@ -215,7 +215,7 @@ class RegisterOperation:
     def _precompute(self, wanted: NeedsSteps, pages: PageSet, minted: Actor) -> None:
         """Compute a large write in steps, without blocking the event loop, and then restart this operation.
 
-        `minted` is the version-vector actor that was newly created for the write, or 0.
+        `minted` is the id that this node has newly created for the write's version-vector entry, or 0.
         """
         node, one = self._node, self._requests[0]
         node.peers.requests.close(self._id)
@@ -265,7 +265,7 @@ class RegisterOperation:
             events.minted = pages.incremental.minted
         else:
             pages = node.storage.pages.of(self._key) if self._may_meet_elements(base) else None
-        # Precomputing splits the batch, so forbid it once several requests have been proposed together.
+        # `_precompute` takes one request and requeues the rest, so forbid it once several were proposed together.
         if pages is not None:
             pages.requires_steps = self._precomputations < PRECOMPUTATIONS_MAX and (
                 not self._proposed or len(self._requests) == 1
@@ -424,8 +424,8 @@ class RegisterOperation:
         ]
         decided = base is None or (ballot_of(base) != NO_BALLOT and is_majority(self._sides, voters))
         if self._synced and base is not None and ballot_of(base).ring_version != self._version:
-            # Do not trust votes from an older ring: a power failure may have erased the promises that would reveal a
-            # higher proposal.
+            # Do not trust votes from an older ring: a power failure may have erased promises that show a higher
+            # proposal.
             decided = False
         if self._ballot != NO_BALLOT:
             self._propose(base, decided)
@@ -448,13 +448,13 @@ class RegisterOperation:
         done = [results for dot, results in self._proposed if covers(known, *dot)]
         if not self._apply_all(value, events, done[0] if done else None):
             return
-        # Answer now if nothing changes. After a prepare phase, an existing value is proposed even if it is unchanged,
-        # because replicas that have promised do not count for reads until they accept.
+        # Answer now if nothing changes. But after a prepare phase, propose even an unchanged value: a replica that has
+        # promised counts for reads again only once it accepts.
         if decided and not value.changed and (self._ballot == NO_BALLOT or value.record is None):
             self._answer()
             return
         ballot = self._ballot
-        # True if `_begin` came straight here to continue this node's round. No other proposer can have acted since.
+        # True if `_begin` skipped the prepare phase, since this node wrote last. No other proposer has acted meanwhile.
         continues_round = ballot == NO_BALLOT and not decided
         if ballot == NO_BALLOT:  # No prepare phase has run.
             if not value.changed:
@@ -544,7 +544,7 @@ class RegisterOperation:
             if votes and not synced:
                 self._on_own(number, True)
 
-        # Write without a sync, so that the proposal is sent while this disk syncs.
+        # Do not wait for the disk sync, so that the proposal is sent while the sync runs.
         self._registers.write(key, body, ballot, self._held, marker, False, on_written, None)
         if synced:
             self._registers.sync(key, self._on_own if votes else no_waiter, number)

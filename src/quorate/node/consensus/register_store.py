@@ -86,7 +86,7 @@ class RegisterStore:
         self.promises = Promises(engine, commits)
         self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
-        """Storage key → how many of its writes wait for a sync. Reads wait too, as a power failure could undo the
+        """Storage key → how many of its writes await a sync. Reads of the key wait, as a power cut could undo these
         writes."""
         self.open: dict[bytes, Pending] = {}
         """Storage key → the state of its unfinished transactions. After a restart, a background scan refills this."""
@@ -143,8 +143,8 @@ class RegisterStore:
         return (given is None or given <= held.ballot) and not self.abstains(key)
 
     def doubts(self, key: bytes) -> bool:
-        """True if the local copy of `key` must not count towards a majority. The record is read only if a promise is
-        open."""
+        """True if the local copy of `key` must not count towards a majority. Like `not votes()`, but usually reads no
+        record."""
         if self.abstains(key):
             return True
         try:
@@ -189,8 +189,8 @@ class RegisterStore:
             self.on_watched(key)
 
     def note_pending(self, key: bytes, body: bytes) -> None:
-        """Note the transactions in a newly stored register: unfinished ones in `open`, and multi-key ones in
-        `traced`."""
+        """Track the transactions of a newly stored register. `open` gets the unfinished ones, and `traced` notes which
+        buckets have had a multi-key transaction."""
         self._note_trace(key, body)
         try:
             pending = self._decode(key, body).pending if may_have_pending(body) else None
@@ -207,8 +207,8 @@ class RegisterStore:
             self.traced.note(key, trace)
 
     def note_operations(self, key: bytes, held: Held, register: Record) -> None:
-        """Remember the operation ids that `held` lists and its successor `register` drops, to recognise late
-        retries."""
+        """Remember the request ids that are lost when `register` replaces `held`, so that late retries are
+        recognised."""
         self._recent.note_register(key, operations_of(held.register), register, operations_of(register))
 
     def syncs_step(self, asked: bool) -> bool:
@@ -216,7 +216,7 @@ class RegisterStore:
         return asked and self.syncs_transactions
 
     def syncs_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
-        """True if a write needs a sync, because its `pending` state commits a multi-key transaction that is new to this
+        """True if a write needs a sync, because `pending` holds a multi-key transaction's commit that is not yet on
         disk.
 
         Any write can carry a commit that this node has missed, and readers must not see a commit before it is synced.

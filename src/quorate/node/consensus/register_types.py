@@ -31,7 +31,7 @@ NO_BALLOT: Final = Ballot()
 
 
 class ForwardResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The stored result of a write that another node forwarded. A repeat of the write gets it too (`completions`)."""
+    """The result of a write that another node forwarded, kept to answer a resend of that write (`completions`)."""
 
     number: Count
     attempt: Count
@@ -56,7 +56,7 @@ class Register(Record, frozen=True):
     operations: Annotated[tuple[Hash, ...], Meta(max_length=REGISTER_OPERATIONS_MAX)] = ()
     """The operation ids of the latest writes, by which a retry is recognised."""
     refused: Operations = ()
-    """The operation ids of retries whose condition failed. An earlier attempt with such an id must not run later."""
+    """The ids of retried writes whose condition failed. A delayed earlier attempt of such a write must not run."""
     senders: tuple[Sender, ...] = ()
     """The stored results of forwarded writes, by the member that forwarded them."""
     pending: Pending | None = None

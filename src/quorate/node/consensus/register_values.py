@@ -57,7 +57,8 @@ _NO_PAGES: Final = PageSet()
 class RegisterValue:
     """Applies requests to one register in memory. `record` is the value after the requests so far.
 
-    A request on a large collection may raise `PagesMissing` (fetch pages first) or `NeedsSteps` (compute it in steps).
+    For a large collection, the caller retries after `PagesMissing` (fetch pages) or `NeedsSteps` (precompute the
+    write).
     """
 
     __slots__ = (
@@ -136,8 +137,7 @@ class RegisterValue:
             self._write(b"", "", TOMBSTONE, 0)
 
     def senders(self, members: Container[int]) -> tuple[Sender, ...]:
-        """Return the replies that the register must store for retries of forwarded writes, only for senders in
-        `members`."""
+        """Return the stored replies to writes that `members` have forwarded. They are kept to answer retries."""
         return self._senders if self._completions is None else self._completions.stored(members)
 
     def apply(self, request: Request) -> Result:
@@ -190,7 +190,6 @@ class RegisterValue:
         if operation in self.refused:
             return self._refused()
         done = done_before(record, request)
-        # A record with collection elements has changed since that write, so it is handled below.
         if done is not None and not record.elements:
             return self._done()
         if done is not None or operation in self.operations or has_ended(record, operation):
@@ -223,7 +222,7 @@ class RegisterValue:
         seen = context_of(self.record)
         actor, time = self.next_event(self.record)
         record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
-        # Shorten the list of retried writes that remains from when the bucket was always writable.
+        # A record from before the bucket became `conflicts=none` may list many ids of old retries. Shorten that list.
         if has_long_list(record):
             record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.elements)
         self.record = shortened(record)
@@ -288,7 +287,7 @@ def _is_a_clients(request: Request) -> bool:
 
 
 def _outdated(context: Context) -> Context:
-    """Return a changed `context` that no longer matches the key, for a retried write whose value has been replaced.
+    """Return `context`, altered to match no version of the key. It answers a retried write that was since overwritten.
 
     Its time is 0, because clients derive lock tokens from the time and must not get the current lock holder's token.
     """

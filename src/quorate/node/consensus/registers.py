@@ -42,7 +42,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode
 
 _WITH_TRACE: Final = 0x90 + len(Register.__struct_fields__)
-"""The first msgpack byte of a register that is encoded with all its fields. Its last byte is then `Register.trace`."""
+"""The first msgpack byte of a register that is encoded with all its fields. The last field, `trace`, is one byte."""
 _WITH_PENDING: Final = _WITH_TRACE - 1
 _HAS_PENDING: Final = 4
 """A bit in an encoded register's last byte. It shows, without decoding, that a transaction on the key is unfinished."""
@@ -51,7 +51,7 @@ Merge = Callable[[Record, Record], Record]
 """Merges two records by their version vectors: `sync`, or a variant that can read the pages of large collections."""
 
 ROUND_MAX: Final = 1 << 48
-"""The highest valid round of a ballot. It is out of reach, because each ring version starts again at round 1."""
+"""The highest valid round of a ballot. It is never reached, because rounds restart at 1 with each ring version."""
 CLOCK_ENTRIES_MAX: Final = 64
 
 
@@ -197,7 +197,8 @@ def trace_of(record: Record | None) -> int:
 
 
 def trace_in(body: bytes) -> int:
-    """Read `Register.trace` (`node.transactions.traces`) from an encoded record without decoding it."""
+    """Read from an encoded record, without decoding it, the mark that transactions leave
+    (`node.transactions.traces`)."""
     return body[-1] & (_HAS_PENDING - 1) if body and body[0] == _WITH_TRACE else 0
 
 

@@ -64,7 +64,8 @@ class Settling:
             is_there = self._node.storage.registers.held(key).register is not None
         except (StorageError, Overloaded):
             is_there = False
-        # Use a condition that always fails. `IF_ABSENT` could delete a key that has expired only by this node's clock.
+        # The delete's condition fails on purpose. `IF_ABSENT` could succeed if the key has expired by this node's
+        # clock.
         if is_there:
             return PutRequest(bucket, name, delete=True, context=_NEVER, condition=IF_UNCHANGED, repeated=True)
         return PutRequest(bucket, name, delete=True, condition=IF_ABSENT, repeated=True)

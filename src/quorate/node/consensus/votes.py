@@ -94,8 +94,8 @@ class RegisterVotes:
         """Begin to abstain if this store may have lost writes. Raises `StorageError`."""
         engine = self._ports.engine
         lost_memory = self._rings.chain.memory is Memory.LOST
-        # Only an empty store counts as new. Stores with data that form a new cluster were copied at different moments,
-        # so they may disagree.
+        # Only an empty store counts as new. If a new cluster is formed from copied stores, they may have been copied at
+        # different moments, and disagree.
         self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
         if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
             self._emptied.begin()

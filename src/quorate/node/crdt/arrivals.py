@@ -1,11 +1,11 @@
-"""Remembers a key's clock from before a put reached this node indirectly.
+"""Remembers what a key's vector clock was just before a put reached this replica indirectly.
 
-A put can arrive through repair, or with an increment that has read it, before its own message does. When that message
-arrives, the replica must decide which *elements* (fields, members or counters) were written before the put. Their times
-cannot show that, because clocks may be skewed. The remembered clock does (`node.plain.second_round`).
+A put can arrive through repair, or inside a later increment, before its own message does. When that message arrives,
+the replica must decide which *elements* (fields, members or counters) were written before the put. Timestamps may be
+skewed, so it uses the remembered vector clock (`node.plain.second_round`).
 
-If no clock is remembered, the replica reports the elements to the put's coordinator. The put then removes them, or has
-an unknown outcome if they may be later.
+If it remembers none, the replica reports the elements to the put's coordinator. That node removes them, or, if they may
+be newer than the put, reports the put's outcome as unknown.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ class Arrivals:
         """For a storage key and a put's dot, the key's clock before that put arrived."""
         self._older_clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         self.raced: OrderedDict[bytes, None] = OrderedDict()
-        """The keys in which a put has raced with other writes, and may yet replace them (`node.crdt.open_puts`)."""
+        """The keys where a put was concurrent with other writes, and may still overwrite them
+        (`node.crdt.open_puts`)."""
         self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
         """Returns True while this node is still copying the key from other replicas. No clock is remembered then,
         because elements that are older than a put may arrive after it."""

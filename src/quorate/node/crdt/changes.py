@@ -111,7 +111,7 @@ class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     name: ElementName
     source: Hash
-    """The actor that wrote the version. For a string from a put, the put's id (`node.retries.attempts.name_of_put`)."""
+    """The actor that wrote the version or, if a put wrote it, that put's id (`node.retries.attempts.name_of_put`)."""
     begin: Count
     end: Count
     """The range covers the dots of `source` whose counters are above `begin`, up to and including `end`."""
@@ -129,11 +129,12 @@ class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
 DELETE: Final = (Change(CLEAR, b""),)
 """The changes that delete a key."""
 ONLY_IF_ABSENT: Final = Change(REMOVE, LIST, None, IF_ABSENT)
-"""A first change that makes its request fail with `WrongType` if the key exists. The coordinator checks that under the
-key's lease. It is encoded as a removal from a list, which changes nothing, because always-writable buckets have no
-lists."""
+"""As a request's first change, makes the request fail with `WrongType` if the key exists.
+
+It is encoded as a removal from a list. That changes nothing, because always-writable buckets have no lists.
+"""
 CONTINUED: Final = b""
-"""The outcome of `only_if_continued` if the coordinator has checked it. It is falsy, because nothing is removed."""
+"""The outcome of an `only_if_continued` change whose check has passed. It is falsy, because nothing is removed."""
 NOT_CONTINUED: Final = (
     "this collection has expired, or clients have removed or replaced it, since its first part was written. The key "
     "may hold only some of its members; import the whole collection again to replace it"
@@ -166,8 +167,7 @@ def place_in(change: Change) -> tuple[int, int]:
 
 
 def new_string(value: bytes, content_type: str) -> tuple[Change, ...]:
-    """The changes that create a string unless the key exists. The new string's TTL does not apply to concurrent
-    ones."""
+    """The changes that create a string unless the key exists. Its TTL does not affect concurrently created strings."""
     return ONLY_IF_ABSENT, string_with_type(value, content_type)
 
 
@@ -182,8 +182,10 @@ def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
 
 
 def only_if_continued(kind: bytes, time: int) -> Change:
-    """A change that makes one part of a multi-part import fail, unless the collection that began at the HLC `time`
-    still exists. It writes nothing, but makes the request acquire the key's lease, and so wait for any running move."""
+    """A change that makes a later part of an import fail if the collection created at the HLC `time` no longer exists.
+
+    It writes nothing, but makes the request acquire the key's lease, and so wait for any running move.
+    """
     return Change(REMOVE, kind, time.to_bytes(8, "big"), IF_ABSENT)
 
 

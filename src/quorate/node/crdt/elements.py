@@ -116,8 +116,8 @@ def amounts_in(elements: Sequence[Element]) -> list[int | float]:
 
 
 def index_of_name(elements: Elements, name: bytes) -> int:
-    """The index of the first element called `name`, or where it would be inserted. Compiled, this is faster than
-    `bisect`."""
+    """The index of the first element called `name`, or where it would be inserted. Faster than `bisect` in compiled
+    code."""
     low, high = 0, len(elements)
     while low < high:
         middle = (low + high) >> 1
@@ -300,7 +300,7 @@ def values(elements: Elements) -> list[tuple[bytes, ElementValue]]:
 
 
 def assigned_again(elements: Elements) -> Iterator[tuple[bytes, ElementValue]]:
-    """Yield the name and value to assign for each element, to copy it to another key. Values include increments."""
+    """Yield the (name, value) assignments that would copy `elements` to another key. Values include increments."""
     for name, group in groupby(elements, _name):
         value = value_of(list(group))
         yield name, score_of(value) if isinstance(value, float) else value

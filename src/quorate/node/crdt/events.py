@@ -58,8 +58,8 @@ from quorate.storage.element_types import Element, Elements, Expiry, ObservedRes
 
 NOTHING_KEPT: Final = KeptExpiry()
 PILED_UP_MAX: Final = 128
-"""Limits the growth of a record during a partition. Once older epochs hold more elements than this, epochs that began
-during the partition are dropped soon after they expire."""
+"""Limits a record's growth during a network partition. Once its expired epochs hold more elements than this, the epochs
+that began during the partition are dropped soon after they expire."""
 
 _time: Final = attrgetter("time")
 
@@ -80,7 +80,7 @@ class ElementEvent:
         self.resets: dict[Shard, ObservedReset] = (
             effective_resets(record.elements, found.since) if found.elements else {}
         )
-        # A `conflicts=none` bucket stores no resets, so apply those left from the bucket's earlier mode.
+        # A `conflicts=none` bucket stores no resets. Apply and drop any that date from before it had that setting.
         if rules.linear and self.resets:
             found.elements, self.resets = for_register(found.elements, self.resets), {}
         self.since = found.since
@@ -97,7 +97,7 @@ class ElementEvent:
         self.reset_names: set[bytes] = set()
         """The names of the elements that the event has assigned or removed."""
         self.new_resets: list[ObservedReset] = []
-        """Observed resets for the shards that the event has removed up to a given increment."""
+        """The observed resets that the event adds. Each says up to which increment it has removed a shard."""
         self.removed_strings: set[Dot] = set()
         self._removed_copies: set[tuple[bytes, Actor, int]] = set()
         self.taken: list[int] = []
@@ -106,10 +106,9 @@ class ElementEvent:
         self.cleared = False
         """True if the event has removed the key's whole value."""
         self.may_spare = self.merges
-        """True if expired strings may stay in the record. A delete or replacement clears it, so that a later patch in
-        the same event does not keep them."""
+        """True if expired strings may stay in the record. False once the event has deleted or replaced the value."""
         self.spared: list[Sibling] = []
-        """The expired strings that stay beside a patched or copied string."""
+        """The expired strings to keep when the event patches or copies a string. Set by `spare_strings`."""
         self.keeps_from = 0
         """Set by `result`: expired values stay in the record if they were written at or after this HLC time."""
         self.gap = (0, 0)
@@ -122,8 +121,8 @@ class ElementEvent:
         found = key_epoch_of(record, self.now_ms)
         if found.since or not found.lives:
             return found
-        # The record shows no epoch, because it has only strings, or elements in the old format (`compat.elements`).
-        # Make its live values one epoch, with one TTL.
+        # The record stores no epoch start: it has only strings, or elements in the old format (`compat.elements`).
+        # Treat its live values as one epoch, with one TTL.
         if found.elements and has_key_epochs(record.elements):
             return found
         heads = expiry_elements(record.elements) if found.elements else ()
@@ -137,7 +136,7 @@ class ElementEvent:
         self.since, self.expiry_ms, self.own, self.sets_expiry = self.time, 0, False, False
 
     def forget_expiry(self) -> None:
-        """Drop the TTL for a new value that replaces the live one within the same epoch."""
+        """Remove the key's TTL, because the event replaces its value without beginning a new epoch."""
         self.expiry_ms, self.own, self.sets_expiry, self.drops_expiry = 0, False, False, True
         self.kept = NOTHING_KEPT
 
@@ -154,7 +153,7 @@ class ElementEvent:
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
     def remove_copies(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
-        """Also remove any copies of `elements` in an expired epoch (`_copies_for_replaced`). Returns their sort
+        """Also remove the copies that `_copies_for_replaced` may have made of `elements`. Returns the copies' sort
         keys."""
         places = [(element.name, element.actor, element.counter + 2) for element in elements]
         if self.found.expired:
@@ -168,14 +167,15 @@ class ElementEvent:
         self.taken += unfinished_puts(read, self.now_ms, self._rules.last_write_wins)
 
     def spare_strings(self, new_bytes: int) -> None:
-        """Set `spared` to the expired strings that stay beside a new string of `new_bytes`. Raises `CallerError` if
-        those that must stay do not fit."""
+        """Set `spared` to the expired strings to keep beside a new string of size `new_bytes`. Raises `CallerError` if
+        the record has no room for those that must be kept."""
         record, now_ms, rules = self._record, self.now_ms, self._rules
         expired = spared_strings(record, now_ms, rules) if self.may_spare else []
         self.spared = [one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor]
 
     def require_room(self) -> None:
-        """Raise `CallerError` if new elements would begin an epoch beside too many expired elements."""
+        """Raise `CallerError` if the event recreates the key during a partition, and too many expired elements must
+        stay."""
         if self._rules.apart_since_ms and not self.found.lives and not self.cleared:
             require_room_for_elements(self._expired(self._keeps_from()))
 
@@ -183,8 +183,8 @@ class ElementEvent:
         return Element(name, self.actor, self.counter, self.time, value)
 
     def horizon(self) -> tuple[int, int]:
-        """Two limits on how late a concurrent reset can arrive: how long it can be in flight, and the Unix time at
-        which a replica became unreachable, or 0. `node.crdt.sketches.Writer` takes both."""
+        """Return how long a concurrent reset can be in flight, and the Unix time at which a replica became unreachable
+        (or 0). `node.crdt.sketches.Writer` uses them to bound how late a reset can arrive."""
         return self._rules.under_way_ms, self._rules.known_until_ms
 
     def expiry_after_write(self) -> int:
@@ -249,8 +249,7 @@ class ElementEvent:
         return (self.element(LATEST, Expiry(self.since, self.time >> LOGICAL_BITS)),)
 
     def expired_strings(self) -> list[Sibling]:
-        """The expired strings to keep even if the key has no live value, since another node may have extended their
-        TTL."""
+        """The expired strings to keep when the key has no live value. Another node may have extended their TTL."""
         if self.cleared or not self.merges:
             return []
         after_ms = 0 if self._rules.apart_since_ms else max(0, self.now_ms - EXPIRED_KEPT_MS)
@@ -307,7 +306,7 @@ class ElementEvent:
         return 0 if found.since and (self._rules.apart_since_ms or is_young) else self.time
 
     def _last_old_boundary(self) -> int:
-        """The HLC time before which epochs are too old for an extension of their TTL to arrive, or 0."""
+        """The HLC time before which epochs can be dropped, because no extension of their TTL can still arrive, or 0."""
         previous, old_before = self.found.previous, (self.now_ms - SUPERSEDED_KEPT_MS) << LOGICAL_BITS
         if previous < old_before:
             return previous
@@ -332,15 +331,17 @@ class ElementEvent:
         return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self._rules.under_way_ms
 
     def _has_piled_up(self) -> bool:
-        """True if an epoch has begun and ended during a partition, and older epochs have too many elements."""
+        """True if the last epoch began and expired during a partition, and older ones exceed `PILED_UP_MAX`
+        elements."""
         found = self.found
         if found.lives or not 0 < self._rules.apart_since_ms <= found.previous >> LOGICAL_BITS:
             return False
         return len([element for element in found.expired if element.time < found.previous]) > PILED_UP_MAX
 
     def _gap(self) -> tuple[int, int]:
-        """The range of HLC times whose expired epochs are dropped to save room, or (0, 0). Earlier epochs stay, because
-        an unreachable replica may extend their TTL. Later ones stay, because a reachable replica may."""
+        """The range of HLC times whose expired epochs are dropped to save room during a partition, or (0, 0). Epochs
+        before it stay, because an unreachable replica may extend their TTL. Those after it stay, because a reachable
+        one may."""
         if not self._has_piled_up():
             return 0, 0
         end = self._last_old_boundary()
@@ -376,11 +377,11 @@ class ElementEvent:
         return tuple([element for element in kept if not begin <= element.time < end] if end else kept)
 
     def _copies_for_replaced(self, elements: Elements, keeps_from: int) -> Elements:
-        """Copies of the values that the event has assigned, backdated into the expired epoch whose elements they
-        replace.
+        """For each member that the event has assigned and that also exists in an expired epoch: a copy of its new
+        value, with the time of the expired one.
 
-        The current epoch may be dropped (`_gap`) while another node extends the expired one. Without the copies, those
-        members would then be missing.
+        Without the copy, the member would be missing if the current epoch is dropped (`_gap`) while another node
+        extends the expired epoch's TTL.
         """
         copies = []
         for name in sorted(self.reset_names):
@@ -396,8 +397,8 @@ class ElementEvent:
         if not record.siblings:
             return []
         live = [one.dot for one in found.siblings]
-        # Also keep the other attempts at a live put, because a second round of one of them (`node.plain.second_round`)
-        # may replace the visible attempt.
+        # A retried put can have several siblings with one operation id. If one is live, keep them all, because another
+        # may yet replace it (`node.plain.second_round`).
         operations = [one.operation for one in found.siblings if one.operation]
         # Keep expired strings only if epochs separate them from the live values. Otherwise they would share the live
         # TTL, and reappear.
@@ -426,8 +427,8 @@ class ElementEvent:
         return string
 
     def _own_expiry(self, lives: bool, keeps_from: int) -> list[Element]:
-        """The `EXPIRY` elements of the new record. That of the last expired epoch stays, so that it also applies to
-        concurrent writes that have not seen it."""
+        """The elements that hold the key's own TTL (`EXPIRY`) in the new record. The one from the last expired epoch
+        stays, so that its TTL also applies to concurrent writes."""
         kept: list[Element] = []
         ended: Element | None = None
         if not self.cleared and has_names(self._record.elements):
@@ -476,7 +477,7 @@ def _since_of_strings(record: Record, found: KeyEpoch) -> int:
     """The HLC time at which the epoch of the plain strings in `found` began."""
     since = found.since
     for element in elements_of(record.elements, LATEST) if found.siblings else ():
-        # Only elements written with or after the string can move the start back. Older ones belong to a replaced value.
+        # Ignore elements older than the string: they belong to a value that it replaced.
         if isinstance(element.value, Expiry) and element.time >= found.since and not is_boundary(element):
             since = min(since, element.value.since)
     return since
@@ -485,11 +486,11 @@ def _since_of_strings(record: Record, found: KeyEpoch) -> int:
 def since_after_read_and_reset(record: Record, found: KeyEpoch, time: int) -> int:
     """The HLC time at which the key's epoch starts, after a read-and-reset replaces `found` at the HLC `time`.
 
-    If the counter has or had a TTL, its epoch continues. Otherwise a new one starts at `time`. A replica that has not
-    received the reset keeps counting under the old TTL, and may see that TTL expire. With a new epoch, the merge would
-    hide those increments, although no client has read them.
+    If the counter has never had a TTL, a new epoch starts at `time`. Otherwise the old epoch continues, because a
+    replica that missed the reset may keep counting until the old TTL expires. A new epoch would hide those increments
+    in the merge, although no client has read them.
 
-    The new value must record the original start, because that replica forgets it when the old TTL expires.
+    The new value must store the epoch's start, because that replica forgets it when the old TTL expires.
     """
     strings = found.siblings
     is_continued = bool(strings) and found.since < strings[0].time
@@ -500,5 +501,5 @@ def _has_changed_expiry(record: Record, found: KeyEpoch) -> bool:
     """True if a command has changed the TTL in this epoch."""
     if any(element.time >= found.since for element in elements_of(record.elements, EXPIRY)):
         return True
-    # `kind` counts the changes of the TTL. Some new values start at 1, so only a higher count proves a change.
+    # `kind // EXPIRY_CHANGED` counts TTL changes. Some new values start at 1, so only a higher count proves one.
     return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)

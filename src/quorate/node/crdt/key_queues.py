@@ -129,7 +129,7 @@ class KeyQueues:
             reply(self._parts.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
 
     def resume(self, key: bytes, requests: list[WaitingRequest]) -> None:
-        """Put requests that have waited outside the queue (`WaitingRequest.hold`) at its front."""
+        """Put requests back at the front of the queue, after they have waited outside it (`WaitingRequest.hold`)."""
         is_idle = key not in self.waiting
         self.waiting.setdefault(key, [])[:0] = requests
         if is_idle:
@@ -159,11 +159,9 @@ class KeyQueues:
 def _together(waiting: list[WaitingRequest]) -> int:
     """How many requests from the front of the queue one operation can serve.
 
-    - A very large write runs alone.
-    - A GETDEL must return a value that is already stored (`node.leases.takes`), so no ordinary write may precede it in
-      its operation. For the same reason, a request that finds out whether a failed pop took effect runs alone.
-    - A write that replaces a whole collection comes last, so that the operation's time identifies that collection
-      (`only_if_continued`).
+    A very large write runs alone, and so does a check of whether a failed pop took effect. No ordinary write may
+    precede a GETDEL, which must return a value that is already stored (`node.leases.takes`). A write that replaces a
+    whole collection comes last, because a multi-part import recognises its collection by the operation's timestamp.
     """
     patches = count = 0
     has_others = False

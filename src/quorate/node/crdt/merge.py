@@ -1,10 +1,10 @@
-"""Merges the elements of two records, by applying the rule of dotted version vectors to each element.
+"""Merges the *elements* (fields, members, counters) of two records, applying dotted version vectors to each element.
 
 A version of an element survives if the other record also holds it, or has not seen the event that wrote it. So a
 removed element stays removed without a tombstone as long as the record exists, and a concurrent write of it survives.
 
-One event can write many elements, and later writes can replace only some of them. Concurrent siblings need different
-actors, but elements do not, because clients get no contexts for single elements.
+One event can write many elements, and later writes can replace only some of them. Unlike siblings, several elements may
+share an actor, because clients get no contexts for single elements.
 """
 
 from __future__ import annotations
@@ -116,8 +116,8 @@ def place_of(element: Element) -> tuple[bytes, Actor, int]:
 
 
 def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
-    """The elements that a put with the context clock `seen` leaves in place: those that the clock does not cover.
-    Records of counter resets (`node.crdt.sums`) are omitted."""
+    """The elements that survive a put whose context has the clock `seen`: those that it does not cover. Elements that
+    only record a counter's reset (`node.crdt.sums`) never survive."""
     if not elements:
         return elements
     return tuple(

@@ -111,11 +111,11 @@ def replies_of(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> l
 
 
 def _reveal(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
-    """Let `informed` and `second` change a collection of the type `kind`, although a missed put with a context hides
-    it. That put may have removed some members, so the replies must be computed again.
+    """Allow the writes `informed` and `second` to change a collection of type `kind` that a missed put has hidden
+    behind a string.
 
-    A put without a context needs no such step. It leaves only elements that raced with it, and their writes count as
-    earlier and keep their replies.
+    This applies only to a put with a context. A put without one has removed the collection, except for concurrent
+    writes, which keep their replies.
     """
     has_context = not any(one.kind & BLIND for one in informed.event.found.siblings[-1:])
     if has_context and informed.reveal(kind):
@@ -135,7 +135,7 @@ class FirstEvent:
         self.has_read = False
         """True if the coordinator read first, so that any write it missed is concurrent."""
         self.rivals: Collection[int] = ()
-        """The members in other regions. Their writes may also skip the read, and may not have arrived here yet."""
+        """The cluster members in other regions. They may have acknowledged writes that have not arrived here yet."""
 
     def complete(
         self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: Rules
@@ -182,8 +182,8 @@ class FirstEvent:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
             self._correct_sketch(second, requests, informed.event.found.elements)
-            # Add again the items that changed no HyperLogLog register in the first event, but do after the missed
-            # writes. The first event did not store them.
+            # An item that left the HyperLogLog unchanged in the first event was not stored. Add it now if it does
+            # change the HyperLogLog once the missed writes are included.
             replies_of(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
@@ -224,9 +224,8 @@ class FirstEvent:
         return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != key_epoch_of(self.sent, self.now_ms).expiry_ms
 
     def _correct_sketch(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], before: Elements) -> None:
-        """If a missed write had reset the HyperLogLog, reduce what the first event wrote to the items that it added. A
-        HyperLogLog with a log of its additions is left alone, because readers apply the reset to it
-        (`node.crdt.sketches`)."""
+        """If a missed write had reset the HyperLogLog, correct the first event's value to hold only the items that this
+        event added. A HyperLogLog that logs its additions needs no correction (`node.crdt.sketches`)."""
         name = requests[0][0].name
         if any(element.time == self.time and has_log(element) for element in elements_of(self.sent.elements, name)):
             return
@@ -244,7 +243,7 @@ class FirstEvent:
         if not covers(record.clock, *self.dot):
             return record
         replaced, written = differences(self.built_on.elements, self.sent.elements)
-        # An element in both lists is a counter that has only gained a reset, so it was not replaced.
+        # An element in both lists is a counter that the event only marked as reset. Do not count it as replaced.
         places = {place_of(element) for element in written}
         replaced = [element for element in replaced if place_of(element) not in places]
         elements = sorted([element for element in record.elements if element.dot != self.dot] + replaced, key=place_of)
@@ -267,9 +266,8 @@ class FirstEvent:
     def _was_wrong(self, change: Change, error: CallerError | None, informed: ElementWrite) -> bool:
         """True if `change`, which is already stored, should have been refused.
 
-        `error` came from applying it again with the missed writes. A type error counts only if the key has no elements
-        of the change's type; otherwise a concurrent write of another type merely hides them. Other errors count only
-        for an increment, so an assignment that exceeds a size limit stands.
+        `error` came from applying it again after the missed writes. A type error counts only if the key had no elements
+        of the change's type, not even hidden ones. Any other error counts only for an increment.
         """
         if isinstance(error, WrongType):
             return not elements_of_type(informed.event.found.elements, change.name[:1])
@@ -304,12 +302,12 @@ class FirstEvent:
         held: Sequence[Record],
         before: Record,
     ) -> tuple[Outcome, ...]:
-        """Choose between each change's `first` outcome and the `informed` one, which accounts for missed writes.
+        """For each change, choose between its `first` outcome and the `informed` one, which accounts for missed writes.
 
-        Two coordinators may add the same member or delete the same key, and each then learns of the other's write. One
-        must keep its first outcome, or neither client is told that it made the change. This coordinator keeps it if all
-        the missed events came after its own. Timestamps decide that only for events from other regions (`rivals`): an
-        event from this region may have been acknowledged before this one began, whatever its timestamp.
+        If two coordinators add the same member concurrently, each learns of the other's write, and both clients could
+        be told that it already existed. So `first` is kept if all missed writes came after this one. Timestamps decide
+        that order only for other regions (`rivals`): with clock skew, a write in this region can have a later timestamp
+        and yet have finished earlier.
         """
         outcomes = list(informed)
         for place, change in enumerate(changes):

@@ -1,14 +1,13 @@
-"""Lets a write of a counter or collection (*elements*) wait for the puts that it races with.
+"""Lets a write to a counter or collection wait for concurrent puts of the same key.
 
-A put is *open* until its coordinator has replied. Until then it may send a *second round*, which removes elements that
-it had missed (`node.plain.second_round`). No record shows whether it will. A reply that is computed from an open put
-and the elements beside it may therefore fit no order of the commands. So the write reads the key from the put's
-coordinator, which answers when its puts of that key have ended. Puts never wait for this read, so there is no deadlock.
+A put is *open* until its coordinator has replied. Until then it may send a *second round*, which removes counter or
+collection elements that it had missed (`node.plain.second_round`). An increment that read those elements meanwhile
+could return a result that fits no order of the commands. So the write reads the key from the put's coordinator, which
+answers when its puts of that key have ended. Puts never wait for this read, so there is no deadlock.
 
 If that node is unreachable or slow, the write assumes that the put has ended, because the bucket must stay writable.
 
-Rejected: adding the increment again on top of the put. If a GETSET had returned the first copy, the increment would
-count twice.
+Repeating the increment after the put would not work: if a GETSET had already returned it, it would count twice.
 """
 
 from __future__ import annotations
@@ -67,7 +66,7 @@ def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | Batche
             put = one.requests[number - one.id - 1]
             if put.key == key and isinstance(put, BatchedPut):
                 puts.append(put)
-    # Only puts that can remove elements matter. A DEL has `FLAG_CHANGES_ELEMENTS`.
+    # Keep only the puts that can remove a counter or a collection's elements, such as SET and DEL.
     return [put for put in puts if put.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS)]
 
 

@@ -133,7 +133,8 @@ class ElementOperation(PendingWrite):
         has_read = self._is_current or self._read_failure is not None
         is_first = placement.read_replicas[0] == node.ports.number
         self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
-        # `completes`: a second round can correct this write. That also matters after a read, which may have failed.
+        # `completes` is true if a second round can correct this write. Even after a read it may have to, since the read
+        # may have failed.
         completes = need_no_read(self._changes, is_first or has_read)
         if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
             self._read(bucket, placement)
@@ -260,8 +261,8 @@ class ElementOperation(PendingWrite):
                 self._leases.first_region.add(self._key, one)
 
     def _majority(self, placement: Placement) -> int:
-        """The size of a majority of replicas if the write holds the lease or belongs to a move such as RENAME, else 0.
-        A majority ensures that the next lease holder sees the write."""
+        """The size of a majority of replicas, or 0 if the write needs none. A write under a lease, including a step of
+        RENAME, needs one so that the next lease holder sees it."""
         if self._has_lease() or any(map(is_of_move, self._changes)):
             return majority(len(placement.read_replicas))
         return 0
@@ -320,9 +321,8 @@ class ElementOperation(PendingWrite):
         put.start(marker, replaced)
 
     def _ask_for_missed_writes(self, operation: ElementPut) -> None:
-        """Have the replicas report any writes that this write has missed. If the coordinator has read first, they
-        matter only if they are puts: a put that finishes without finding the new elements counts as the earlier write.
-        """
+        """Have the replicas report any writes that this write has missed. If the coordinator has read first, only
+        racing puts matter, because they may be ordered before this write."""
         if not self._is_current:
             operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
         elif self._first is not None and not self._held and self._may_follow_puts():

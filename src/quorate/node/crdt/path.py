@@ -84,8 +84,8 @@ class OrderedPath(Path):
         return OrderedForward(self.node, self.leases, put)
 
     def _passes_move_locks(self, put: Put, request: PutRequest) -> bool:
-        """True if the write can proceed. False if `node.leases.move_locks` has taken it over, because it locks or
-        unlocks the key for a move such as RENAME, or must wait for such a lock."""
+        """True if the write can proceed. False if `node.leases.move_locks` handles it instead, because the write locks
+        or unlocks the key for a command such as RENAME, or must wait for that lock."""
         locks = self.leases.locks
         if locks.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
             return False

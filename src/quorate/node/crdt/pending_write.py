@@ -98,7 +98,7 @@ class PendingWrite:
         self._get: Any = None
         """The read that the operation waits for."""
         self._first: FirstEvent | None = None
-        """The event that has been sent, if a second round can correct it."""
+        """The write as it was first sent, kept for a second round. None if no second round can correct it."""
         self._held: list[Record] = []
         """The records that other nodes held before the first round reached them. Empty until the second round."""
         self._is_current = False
@@ -119,8 +119,8 @@ class PendingWrite:
         self._lacks_majority = False
         """True if the write continues without a lease, or without having read a majority."""
         self._barred_resets: list[WaitingRequest] | None = None
-        """The GETSETs of a counter that this write cannot serve, because it lacks a majority or the cross-region
-        lease."""
+        """The counter GETSETs to drop from this write, because they need a majority or a cross-region lease that it
+        lacks."""
 
     def _merged(self, found: Previous, others: list[Record]) -> Previous:
         """The local record `found`, merged with the records `others`."""
@@ -173,18 +173,18 @@ class PendingWrite:
         return record, marker
 
     def _needs_read(self, record: Record | None) -> bool:
-        """True if the write must read other replicas after all, because the key may hold another type than `record`
-        shows.
+        """True if the write must first read other replicas, because the local `record` may not show the key's current
+        type.
 
-        In a healthy cluster, a put that replaces a collection reaches the collection's coordinator before it is
-        acknowledged, so that node can trust its own record. It cannot if the record has no elements, or after a
-        failure.
+        A put that replaces a collection normally reaches the collection's coordinator before it is acknowledged. So
+        that node can trust its own record, unless the record holds no collection or a failure has occurred since its
+        last write.
         """
         node, peers = self._node, self._node.peers
         if record is not None and len(record.siblings) > 1 and node.late_attempts.must_ask(self._key, record):
             return True
         if self._changes[0] == DELETE:
-            # Read first if the collection is stored in pages, because a second round would have to read them all.
+            # Read before deleting a large collection: correcting the delete afterwards would read all of its pages.
             return is_paged(record)
         if not peers.steady_since:
             peers.steady_since = node.storage.new_versions.time_after(0)
@@ -232,7 +232,7 @@ class PendingWrite:
         write, marker = self._begin_write((shown[0], known[1], known[2]), rules)
         first.built_on, first.sent = shown[1], shown[2]
         self._set_outcomes(first.complete(write.elements, self._changes, shown[3:], rules))
-        # Restore the whole records, in case the second round runs again.
+        # Put back the whole records, which were cut to the relevant pages above. The second round may run again.
         first.built_on, first.sent = records[1], records[2]
         # No correction is needed. But the replies depend on the other nodes' records, so W nodes must store the merge.
         if not write.elements.changed:
@@ -254,7 +254,7 @@ class PendingWrite:
         return any_refused
 
     def _incremental_write(self, found: Previous, rules: Rules) -> IncrementalWrite | None:
-        """The next computation that a very large write must run in steps before it is stored, or None if none is left.
+        """Return a task that computes a very large write in short steps, or None if the write needs no further task.
         Raises `Overloaded`."""
         if self._held or self._incremental_writes == PRECOMPUTATIONS_MAX:
             return None
@@ -273,7 +273,7 @@ class PendingWrite:
         return incremental
 
     def _open_put_writers(self, record: Record | None) -> list[int]:
-        """The members whose unfinished puts this write should wait for after a race (`node.crdt.open_puts`)."""
+        """The members to wait for, because they may still be coordinating a concurrent put (`node.crdt.open_puts`)."""
         if record is None or self._held or self._lease is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
             return []
         if any(map(is_of_move, self._changes)) or not any(one[0].action in (ADD, ASSIGN) for one in self._changes):
@@ -283,10 +283,9 @@ class PendingWrite:
         return [member_of(actor) for actor in record.clock]
 
     def _blamed(self) -> list[WaitingRequest]:
-        """The requests to fail if the whole write is refused, for example because it resets too many counters.
+        """Choose the requests to fail when the combined write is refused, for example for resetting too many counters.
 
-        Commands on the whole key reset the most counters, so they fail first. Increments reset none, so they fail last.
-        The remaining requests try again.
+        Commands on the whole key, such as DEL, are chosen first, and increments last. The other requests try again.
         """
         resets = [one for one in self._requests if one.request.changes[0].action not in (ADD, RAISE)]
         resets = [one for one in resets if one.request.changes[0].name in (b"", EXPIRY)] or resets

@@ -1,13 +1,13 @@
-"""Replicates the record of a counter or collection after a write of its elements.
+"""Replicates the record of a counter or collection after a write to it.
 
 A forwarded write can save one message with an *early result*. The forwarding node is usually a replica, so its copy and
-the coordinator's satisfy w=2. The coordinator sends that node the result ahead of the record. If the record directly
-follows the node's own copy, the node stores it, replies to its client, and acknowledges with `Status.ANSWERED`.
-Otherwise the node acknowledges as usual, and waits for the result.
+the coordinator's satisfy w=2. The coordinator sends it the result, and then the record. If that node has missed no
+earlier write, it stores the record, replies to its client, and acknowledges with `Status.ANSWERED`. Otherwise it
+acknowledges as usual, and waits for the normal result.
 
-The client may thus have its reply before the coordinator knows. A *second round*, which corrects a write that has
-missed others (`node.crdt.missed_writes`), could replace that client's next write. So the coordinator must not begin one
-until the forwarding node has acknowledged without `ANSWERED`.
+So the client may already be sending its next write. A *second round*, which corrects a write that has missed others
+(`node.crdt.missed_writes`), could overwrite that one. The coordinator therefore begins no second round until the
+forwarding node has acknowledged without `ANSWERED`.
 """
 
 from __future__ import annotations
@@ -79,14 +79,14 @@ class ElementPut(ExtendedPut):
         self.on_conflicts: Callable[[list[Conflict]], None] | None = None
         """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
         self.is_raced: Callable[[Conflict], bool] | None = None
-        """Tells whether a replica's reported conflict needs a second round. Set only if the write has read first."""
+        """Tells whether a conflict that a replica reports needs a second round. Set only for a read-modify-write."""
         self._early: tuple[Forwarder, PutResult] | None = None
         self._may_be_answered = False
         """True while the forwarding node may have replied to its client."""
 
     def require_witnesses(self, requests: list[WaitingRequest], majority: int) -> None:
-        """Require acknowledgements from replicas rather than fallbacks: at least `majority`, and as many as each
-        removal among `requests` needs (`node.crdt.removals`)."""
+        """Require acknowledgements from real replicas, not fallbacks: at least `majority`, or more if one of `requests`
+        removes elements and needs more (`node.crdt.removals`)."""
         node, placement = self.node, self.placement
         for one in requests:
             found = witnesses_for(node, one.request, self.bucket, placement, self.key, one.w)

@@ -1,15 +1,15 @@
-"""Decides which writes need replicas of their key rather than fallbacks, and how many.
+"""Decides which writes must reach real replicas of their key, not only fallbacks, and how many replicas.
 
-A write replaces only what the nodes that store it hold. A value that only fallbacks accept ends up beside the older
-one, and is shown in its place. But after a removal, or a value that expires, the older value would reappear when the
-replicas return. So both are refused without replicas, unless their context names what they replace.
+A write replaces only the versions on the nodes that store it. If only fallbacks store a new value, it later becomes a
+sibling of the old one and hides it. But after a removal, or once the new value expires, the old value would reappear.
+So such writes are refused without replicas, unless their context covers the old value.
 
-One replica that holds the key is enough, so both sides of a partition stay writable. It removes what it has, and writes
-that it has not received count as concurrent. A replica that holds nothing may have missed the value, so more are needed
-(`overlap`). If a put has missed a value that was also put without a context, that value expires with it
+One replica that holds the key is enough, so both sides of a partition stay writable. Writes that this replica has not
+received count as concurrent. A replica without the key may have missed the value, so more are then needed (`overlap`).
+If two puts without a context become siblings, the older expires no later than the newer
 (`node.versions.algebra.live_siblings`).
 
-Deleting by timestamp when the replicas return would let a fast clock remove later writes.
+Rejected: deleting by timestamp when the replicas return, because a fast clock could then remove later writes.
 """
 
 from __future__ import annotations
@@ -85,5 +85,5 @@ def needs_replica(
     clock = request.context.clock
     if not clock:
         return last_write_wins  # Without last-write-wins, an empty context replaces nothing.
-    # If only fallbacks have written what the context covers, it misses the older value on the replicas.
+    # A context that covers only writes coordinated by fallbacks does not replace the older value on the replicas.
     return all(member_of(actor) in members and member_of(actor) not in all_replicas for actor in clock)

@@ -26,7 +26,7 @@ def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> Rul
 def rules_for_put(
     node: NodeContext, bucket: BucketView, placement: Placement, context: Context | None, record: Record | None
 ) -> Rules:
-    """The `Rules` for a put of a whole value. Most puts get the constant `HEALTHY`. Unreachable replicas matter only if
-    the put must keep expired values, or the record lists the ids of many retries."""
+    """The `Rules` for a put of a whole value. Most puts do not depend on which replicas are reachable, and get the
+    constant `HEALTHY`."""
     spares_expired = context is not None and bool(context.since or context.unread)
     return rules_of(node, bucket, placement) if spares_expired or has_long_list(record) else HEALTHY

@@ -36,7 +36,7 @@ def of_elements(elements: Iterable[Element]) -> bytes:
         clock[element.actor] = max(element.counter, clock.get(element.actor, 0))
     since = min(
         [element.time for element in elements], default=0
-    )  # The clock also covers older elements that had expired, and `since` excludes them.
+    )  # `since` excludes older elements that the clock covers, but that had expired before the read.
     return msgspec.msgpack.encode(Context(clock, marks=tuple(observed_resets_for(elements)), since=since))
 
 
@@ -46,8 +46,8 @@ def includes(context: Context, string: Sibling) -> bool:
         return False
     known = context.clock.get(string.actor, 0)
     if context.marks and (context.shown is None or string.actor in context.shown):
-        # The read returned a counter's sum instead of this put's id, so match the put by the block of dots that it
-        # reserved.
+        # The client read a counter's sum, not this put's id. Each put reserves a block of dots, so having seen any dot
+        # of its block counts as having read it.
         known = end_of_block(known)
     return known >= string.counter or string.operation in context.ended
 

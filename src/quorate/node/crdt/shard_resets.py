@@ -1,10 +1,11 @@
-"""Counter *shards* (one actor's increments) that record how much of them a *reset* has removed (`node.crdt.sums`).
+"""Counter *shards* that record how much of them has been reset. A shard holds one actor's increments
+(`node.crdt.sums`).
 
-A large collection keeps its resets in a tree (`node.pages.reset_trees`). A merge copies each reset into the shard that
-was incremented concurrently, so readers never consult that tree. A *checkpoint* is a reset that takes effect when the
-increments that it saw expire.
+A large collection stores its resets apart from its shards (`node.pages.reset_trees`). When a merge finds a reset and a
+concurrent increment, it copies the reset into the shard, so readers need only the shard. A *checkpoint* is a delayed
+reset: it removes the increments up to some point once they expire.
 
-A shard keeps its dot when it gains a reset. It never loses one, so two copies merge by taking the resets of both.
+A shard keeps its dot when it gains a reset. Resets are never removed, so two copies merge by taking those of both.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ class Sketch(NamedTuple):
     run: int
     """Identifies the sketch: the counter in the dot of the event that began it."""
     lost_ms: int
-    """If this sketch began because a replica became unreachable, the Unix time of that loss; else 0. It is only
+    """The Unix time at which a replica became unreachable, if that is why this sketch began; else 0. It is only
     compared for equality, because clocks can step back."""
     logged_after: int
     """The log has all additions after this HLC time."""
@@ -113,19 +113,18 @@ class Writer:
     """Adds the registers of the new element `added` to the sketches of its actor."""
 
     def __init__(self, added: Element, now_ms: int, kept_ms: int, lost_ms: int) -> None:
-        """A reset can be in flight for `kept_ms`. `lost_ms` is the Unix time at which a replica last became
-        unreachable, or 0 if no replica can still hold an undelivered reset."""
+        """`kept_ms` is the longest that a reset can be in flight. `lost_ms` is the Unix time at which a replica last
+        became unreachable, or 0 if no replica can still hold an undelivered reset."""
         self._added = added
         self._now_ms = now_ms
         self._kept_ms = kept_ms
         self._lost_ms = lost_ms
 
     def add(self, own: list[Element], raises: bool) -> list[Element] | None:
-        """Add the registers to `own`, the actor's current sketches. Returns the sketches to store, with the changed one
-        last, or None if nothing has to be stored.
+        """Add the new registers to `own`, the actor's current sketches. Returns the sketches to store, with the changed
+        one last, or None if nothing has to be stored.
 
-        `raises` is True if the addition raises a register of the whole key. Otherwise it matters only if a reset is in
-        flight.
+        `raises` is True if the addition changes the key's merged HyperLogLog. If not, only a concurrent reset needs it.
         """
         added, now_ms, lost_ms = self._added, self._now_ms, self._lost_ms
         registers, logged = added.value, list(filter(has_log, own))
@@ -135,7 +134,7 @@ class Writer:
         others = [element for element in own if element is not last]
         counter = added.counter + any(
             element.dot == added.dot for element in others
-        )  # Use the next counter if this event has already assigned a sketch under the same dot.
+        )  # Use the next counter if another sketch already has this (actor, counter) pair.
         is_shared = sketch is not None and 0 < lost_ms != sketch.lost_ms
         if last is None or sketch is None or (is_shared and len(own) < SKETCHES_MAX and last.time < added.time):
             if not raises and not lost_ms:
@@ -169,7 +168,7 @@ def includes(elements: Sequence[Element], registers: bytes) -> bool:
 
 
 def has_log(element: Element) -> bool:
-    """True for a sketch with a log. Sketches that were assigned, as by COPY, or stored by an old release have none."""
+    """True for a sketch with a log. A sketch has none if it was set as a whole, as by COPY, or by an old release."""
     value = element.value
     return element.name == HYPERLOGLOG and isinstance(value, bytes) and len(value) >= _LOG_AT
 

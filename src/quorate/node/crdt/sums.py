@@ -75,7 +75,7 @@ CATCH_UP_MS: Final = 600_000
 """The time allowed for a returning replica to catch up. Until then, resets that it may have missed are not dropped to
 make room."""
 CONTEXT_SUMS_MAX: Final = 100
-"""The context of a collection with more elements than this omits the shards' totals, which would not fit a token."""
+"""If a collection has more elements than this, its context omits the shards' totals, which would make it too large."""
 _RESET_BYTES: Final = 70
 """The size of an observed reset, without the name of its element."""
 _TOO_MANY_RESETS: Final = (
@@ -180,8 +180,8 @@ def without_reset_increments(elements: Elements, resets: dict[Shard, ObservedRes
 
 
 def for_register(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elements:
-    """`elements` with `resets` subtracted, because a register stores no observed resets. A reduced shard becomes a
-    plain sum, or a put with an older context would subtract the same increments again."""
+    """`elements` with `resets` subtracted, for a register, which stores no observed resets. Each reduced shard becomes
+    a plain number, so that a put with an older context cannot subtract the same increments again."""
     left = []
     for element in without_reset_increments(elements, resets):
         is_rest = isinstance(element.value, Sum) and shard_of(element) in resets
@@ -244,10 +244,8 @@ def resets_after(
 
 
 def may_drop_resets(elements: Elements, written: list[Element], now_ms: int) -> bool:
-    """True if a write that replaces the elements `written` may have to drop observed resets that are old or do not fit.
-
-    If False, `resets_after` reads only the writer's own shards, and those whose checkpoints have taken effect.
-    """
+    """True if a write that replaces the elements `written` may have to drop observed resets that are old or do not
+    fit."""
     resets = reset_elements(elements)
     old_before = (now_ms - RESETS_KEPT_MS // 2) << LOGICAL_BITS
     # The size can at most double: each checkpoint may add a reset, and each shard a reset and a checkpoint.
@@ -272,8 +270,8 @@ def with_observed_resets(
     standing = set(kept)
     removed = [element for element in before if element not in standing]
     new = [one for one in seen if one.reset] + observed_resets_for(removed)
-    # Store the context's resets under the put's dot, even if this node already has them. Another replica may have
-    # dropped this node's copy in favour of an equal one, and the put removes that one.
+    # Store the context's resets anew under the put's dot, even if this node has them. Another replica may hold only an
+    # equal reset under a dot that the put removes, and would be left with none.
     carried = set(seen)
     older = tuple([element for element in reset_elements(before) if element.value not in carried])
     resets = resets_after(older, new, kept, dot, time, 0, None if PARTIAL in carried else 0)
@@ -308,8 +306,8 @@ def totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
 
 
 def register_totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
-    """Like `totals_in`, for a register. A context with counters is always flagged `PARTIAL`, so that a replica checks
-    its totals if the bucket becomes always writable."""
+    """Like `totals_in`, for a `conflicts=none` key. If the key has counters, the result includes the flag `PARTIAL`, so
+    that the totals are checked if the context is used after the bucket has become always writable."""
     totals = totals_in(elements)
     if PARTIAL not in totals and (totals or (elements and elements[-1].name == HYPERLOGLOG)):
         return (*totals, PARTIAL)
@@ -358,9 +356,11 @@ def misses_register_write(record: Record, seen: Context) -> bool:
 
 
 def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bool:
-    """True if `element` is a sketch that was written under `conflicts=none`, and may include one that `seen` covers.
+    """True if the sketch `element` was written under `conflicts=none`, and may include a sketch that the client has
+    read.
 
-    Such a sketch has no log. A sketch from COPY has none either, and is recognised because it created the key.
+    Such sketches are recognised by having no log. One from COPY has none either, but is excluded because it created the
+    key.
     """
     if has_log(element):
         return False

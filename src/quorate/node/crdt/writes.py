@@ -400,7 +400,7 @@ class ElementWrite:
         since = self.event.since
         if not self._shown or since > time or is_replaced_after(self._record, time):
             raise CallerError(NOT_CONTINUED)
-        # None means "not checked": a transaction's copies and old records do not show when the key was created.
+        # Old records and those copied by a transaction have no creation time, so return None for "not checked".
         return CONTINUED if since else None
 
     def _meets(self, change: Change, elements: list[Element]) -> bool:
@@ -464,7 +464,7 @@ class ElementWrite:
             # The sum of the shards rounds differently from Redis's single addition, so assign the exact score.
             if self._linear and self._value(self._written[name]) != score:
                 self._reset(name, [self.event.element(name, read.score_of(score))])
-                # An empty shard shows that the score includes increments.
+                # Add a shard of 0, to record that this score was incremented and not only assigned.
                 self._write_sum(name, self._written[name], None, 0)
         self.changed = True
         # Return what readers will see, which may differ from `score` in the last digit.
@@ -478,14 +478,14 @@ class ElementWrite:
         others = [element for element in elements if element is not own]
         counter = self._counter
         if any(element.actor == self._actor and element.counter == counter for element in others):
-            # This event has already assigned the element under its first counter, so the shard needs the next one.
+            # This event has already used its dot to assign the element, so give the shard the next dot.
             counter = self._last_counter = counter + 1
         value = Sum(self._counter if own is None else shard_of(own)[2], amount) if event.merges else amount
         self._written[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
     def _own_sum(self, elements: list[Element]) -> Element | None:
-        """This actor's shard among `elements`, or None if it must begin a new one. A shard cannot be continued after a
-        partial reset. Nor can one from a `conflicts=none` bucket, once the bucket is always writable."""
+        """This actor's shard among `elements`, or None if it must begin a new one. It must if the shard was partly
+        reset, or dates from when the bucket had `conflicts=none`."""
         resets, merges = self.event.resets, self.event.merges
         for element in elements:
             value = element.value
@@ -535,7 +535,7 @@ class ElementWrite:
             self.changed |= event.expiry_after_write() != event.expiry_ms
             return 0
         self._last_counter = max(self._last_counter, after[-1].counter)
-        # Take the remaining sketches from `elements`, not from `after`, whose copies have their resets subtracted.
+        # Take the elements that stay from `elements`: the copies in `after` have had the reset items removed.
         staying = [element.dot for element in after[:-1]]
         self._written[name] = [*[one for one in elements if one.actor != self._actor or one.dot in staying], after[-1]]
         self.changed = True
@@ -549,7 +549,7 @@ class ElementWrite:
         self._shown = None
         self.event.cleared, self.event.may_spare, self.event.kept = True, False, NOTHING_KEPT
         self.event.begin_key_epoch()
-        # Store the delete even if all values have expired. Otherwise another node's extension of their TTL would bring
+        # Store the delete even if all values have expired. Another node may have extended their TTL, which would bring
         # them back.
         self.changed |= had or holds_values(self._record)
         return int(had)
@@ -583,9 +583,8 @@ class ElementWrite:
         return strings[-1].value if strings else None
 
     def _since_for(self, value: bytes) -> int:
-        """The HLC time at which the key counts as created after `value` replaces its string. A number may keep the old
-        time, so that concurrent increments still count. Text gets the current time, because it hides increments anyway.
-        """
+        """The key's creation time (HLC) after `value` replaces its string. Increments from before that time do not
+        count. So a number may keep the old creation time, and concurrent increments still add to it."""
         return self.event.time if number_of(value) is None else self.event.since_after_read_and_reset()
 
     def _clear_taken(self) -> None:
@@ -629,7 +628,7 @@ class ElementWrite:
         return 1
 
     def _note_taken(self, puts: tuple[int, ...]) -> None:
-        """Record the ids `puts` as replaced. Their values are already gone, but a late retry could restore them."""
+        """Record that the puts with these ids were removed, so that a late retry of one cannot restore its value."""
         event = self.event
         # Skip this if the key holds only expired values, because another node may yet extend their TTL.
         if event.found.lives or not holds_values(self._record):
@@ -646,7 +645,8 @@ class ElementWrite:
             if shard not in shards or (earlier is not None and earlier.counter >= observed.counter):
                 continue
             amount = observed.amount
-            # A reader of a collection saw the total minus the earlier reset, so add that back.
+            # In a collection, the amount that the client read excludes the earlier reset. The new reset must cover
+            # both.
             if earlier is not None and name != read.COUNTER:
                 amount = amount_of(total([amount, earlier.amount]))
             resets.append(

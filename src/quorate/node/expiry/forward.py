@@ -1,6 +1,6 @@
-"""Forwards a change of a TTL to a replica, from a region that does not store the key.
+"""Forwards a change of a key's TTL to a replica, when this node's region does not store the key.
 
-Making the change from that region would cost a third round trip between regions, for the key's lease. A change that may
+Coordinating the change here would cost a third round trip between regions, to get the key's lease. A change that may
 have arrived is not sent again, because a delayed copy could undo a later change.
 """
 

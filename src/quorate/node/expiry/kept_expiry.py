@@ -14,14 +14,14 @@ from quorate.node.expiry.strings import as_blind, kind_of
 
 class KeptExpiry(NamedTuple):
     origin: Origin = ()
-    """The write at which the inherited TTL began. Empty if the new value inherits no TTL."""
+    """Identifies the write that began the inherited TTL. Empty if the new value inherits no TTL."""
     changes: int = 0
     expiry_ms: int = -1
     """The expiry that a client has set (0: never), or -1 if the bucket's TTL applies."""
     stamp: Stamp | None = None
 
     def changed(self, time: int, now_ms: int, expiry_ms: int) -> KeptExpiry:
-        """The inherited TTL, after the edit at the HLC `time` has also set the expiry to `expiry_ms`."""
+        """Return this TTL as updated by an edit that also sets the expiry to `expiry_ms`, at the HLC `time`."""
         stamp = self.stamp.changed(time) if self.stamp else None
         return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms), stamp=stamp)
 

@@ -1,20 +1,18 @@
 """Decides which elements of a collection or counter are alive: those of the key's current epoch.
 
-A *key epoch* lasts from the write that creates a key until it expires, and consists of what was written in that time. A
-later write begins the next epoch. It leaves the old elements in the record, because the other side of a partition may
-have extended their TTL.
+A *key epoch* lasts from the write that creates a key until the key expires. A later write begins the next epoch. It
+leaves the old elements in the record, because the other side of a partition may have extended their TTL.
 
-The record holds *intervals*, which state that the epoch that began at `since` ends at `expiry_ms`:
-- each string, with its own expiry;
-- the element `EXPIRY`, which commands such as EXPIRE and PERSIST write;
-- the element `LATEST`, in which every write repeats the expiry that it saw, or renews the bucket's TTL.
+The record holds *intervals*, each stating that the epoch that began at `since` ends at `expiry_ms`. There are three
+sources. Each string has its own expiry. Commands such as EXPIRE and PERSIST write the element `EXPIRY`. Every write
+sets the element `LATEST` to the expiry that it saw, or to the bucket's renewed TTL.
 
-Overlapping intervals belong to one epoch. The longest one from a command decides, or without one, the longest of all. A
-concurrent string that outlasts the command keeps its expiry, and later writes renew it if it is the bucket's. Intervals
-merge like all siblings and elements, so replicas agree.
+Overlapping intervals belong to one epoch. It ends with the longest interval that a command has set, or else with the
+longest of all. But a concurrent string with a later expiry does not expire early. Intervals merge like all siblings and
+elements, so replicas agree.
 
-A key that keeps several expired epochs separates them by *boundaries*: `LATEST` elements with intervals of length zero.
-They show a later write where it can drop an epoch without splitting a value.
+*Boundaries* separate a record's expired epochs, so that a later write can drop a whole epoch. They are `LATEST`
+elements with intervals of length zero.
 
 Strings without elements have no epochs: each sibling expires on its own.
 """
@@ -170,8 +168,8 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
 
 
 def _undisputed(heads: Elements) -> Expiry | None:
-    """A fast path: the interval that sets the key's expiry, or None if the intervals must be compared. It covers a
-    single interval, and an `EXPIRY` beside a `LATEST` of the same epoch."""
+    """Fast path: return the deciding interval if there is only one, or only an `EXPIRY` and a `LATEST` of the same
+    epoch. None means that the caller must compare all intervals."""
     last = heads[-1].value if heads else None
     if not isinstance(last, Expiry) or last.keeps_expired:
         return None
@@ -199,8 +197,8 @@ def _decide(intervals: list[_Interval]) -> tuple[int, bool, int]:
         by_command = by_command or interval.by_command
     longest: _Interval | None = None
     for interval in intervals:
-        # A command's TTL overrides `LATEST`, but not strings. The command has updated the strings that it saw, so a
-        # string with another expiry is concurrent, and must not expire early.
+        # If a command has set a TTL, ignore `LATEST`. Strings still count: one with another expiry was written
+        # concurrently with the command, and must not expire early.
         if (interval.by_command or interval.is_string or not by_command) and (
             longest is None or interval.outlasts(longest)
         ):
@@ -216,8 +214,8 @@ def _decide(intervals: list[_Interval]) -> tuple[int, bool, int]:
         return 0, own, 0
     end = expiry_ms << LOGICAL_BITS
     for interval in intervals:
-        # A write that repeats this expiry belongs to the epoch, even if a fast clock dated it later. So end the epoch
-        # after that write.
+        # A write that carries this expiry belongs to the epoch, even if a fast clock gave it a timestamp past the
+        # expiry. So end the epoch after that write.
         if interval.expiry_ms == expiry_ms:
             end = max(end, interval.time + 1)
     return expiry_ms, own, end

@@ -1,11 +1,11 @@
 """Decides which expired values a write must keep, because an extension of their TTL may still arrive.
 
 These are values that have only just expired, and values that the key held when contact with a replica was lost. If they
-take too much room, the write drops the strings whose extensions hinted handoff would have delivered by now. If that is
-not enough, the write is refused.
+take too much room, the write keeps only the strings for which hinted handoff may still deliver an extension. If those
+are still too many, the write is refused.
 
-A *key epoch* is one life of a key, from creation to expiry. A *boundary* is an element that separates two epochs
-(`key_epochs`).
+A *key epoch* is one life of a key, from creation to expiry. A *boundary* is a marker in the record that separates two
+epochs (`key_epochs`).
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ _NO_ROOM: Final = (
 )
 
 Periods = list[tuple[int, int]]
-"""Ranges of Unix milliseconds. An unreachable replica may have received the values that the key held in these
-ranges."""
+"""Ranges of Unix milliseconds. A value that was live in one of them may have had its TTL extended on a replica that was
+unreachable."""
 
 
 def _periods(rules: Rules) -> Periods:
@@ -67,8 +67,8 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
     for one in record.siblings:
         if _has_expired(one, now_ms):
             held_until = times[bisect_left(times, one.expiry_ms << LOGICAL_BITS, hi=len(times) - 1)]
-            # Writes to a counter or collection renew the bucket's TTL without updating the string. So if the key has
-            # one, assume that the string lived until the next sibling was written.
+            # If the key also holds a counter or collection, writes to that may have renewed the key's TTL without
+            # updating this string. Then assume that the string lived until the next sibling was written.
             ended_ms = held_until >> LOGICAL_BITS if has_names(record.elements) else one.expiry_ms
             is_recent = rules.has_other_regions and now_ms < ended_ms + SUPERSEDED_KEPT_MS
             if is_recent or _overlaps(one.time, held_until, periods):
@@ -77,7 +77,7 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
 
 
 def spared_strings(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
-    """The expired strings that must stay as siblings after an edit, or after a put with the context of a read."""
+    """The expired strings that a write must keep as siblings, because another replica may have extended their TTL."""
     if rules.last_write_wins or not (rules.apart_since_ms or rules.has_other_regions) or has_names(record.elements):
         return []
     if not any(_has_expired(one, now_ms) for one in record.siblings):
@@ -88,8 +88,8 @@ def spared_strings(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
 def with_room(strings: list[Sibling], record: Record, new_bytes: int, now_ms: int, rules: Rules) -> list[Sibling]:
     """Those of `strings` to keep beside a new value of `new_bytes`. Raises `CallerError` if too many must stay."""
     expired = [one for one in strings if _has_expired(one, now_ms)]
-    # Start dropping at half of the limit. A coordinator that has just restarted cannot drop any expired strings, and
-    # needs the other half.
+    # Start dropping expired strings at half the limit. The other half is a reserve for a coordinator that has just
+    # restarted, and may drop none yet.
     if _share_of_room(expired, new_bytes) <= 0.5:
         return strings
     awaited = _may_live_elsewhere(record, now_ms, rules, _periods_before_handoff(rules))
@@ -112,8 +112,8 @@ def require_room_for_elements(expired: Elements) -> None:
 
 
 def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
-    """The first range between `boundaries` (HLC times) that can be dropped, because no unreachable replica has received
-    its writes. (0, 0) if there is none."""
+    """The first range between `boundaries` (HLC times) whose writes no unreachable replica can have received, and which
+    can therefore be dropped. (0, 0) if there is none."""
     gap, periods = (0, 0), _periods(rules)
     for begin, end in pairwise(boundaries):
         if not _overlaps(begin, end, periods):

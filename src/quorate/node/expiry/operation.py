@@ -87,7 +87,7 @@ class ExpiryOperation:
             node.change_expiry(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
             return
         placement = bucket.placement_of(key)
-        # If this node is not a replica, it holds only hints, so one more answer is needed.
+        # If this node is not a replica, its own answer comes only from hints. Require one more answer.
         r = bucket.properties.r_before_write + (not placement.coordinates)
         if lease is not None and lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1

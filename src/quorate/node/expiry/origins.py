@@ -1,20 +1,19 @@
-"""Carries a change of a TTL over to concurrent edits of the value.
+"""Keeps a TTL change (EXPIRE) from being lost when the value is edited concurrently (APPEND, or SET with KEEPTTL).
 
-An *edit* (APPEND, or SET with KEEPTTL) replaces a value, while a concurrent EXPIRE changes only the value that it has
-read. A merge would drop that TTL change with the old value. So an edit names its *origin*: the put, or the creation of
-a counter (`key_epochs`), at which its TTL began. The edit also inherits the count of TTL changes in `Sibling.kind`. A
-merge then gives the edit the latest expiry that either record has for that origin, unless the edit was written after
-that expiry had passed.
+EXPIRE changes the value that it has read, but the *edit* replaces that value, so a merge would drop the new TTL. Each
+edit therefore names its *origin*: the put, or the creation of a counter (`key_epochs`), at which its TTL began. It also
+inherits the count of TTL changes (`Sibling.kind`). A merge gives the edit the expiry with the highest count for that
+origin, unless that expiry had passed when the edit was written.
 
-A third write may replace the value with the changed TTL before that value is merged with the edit. The change is then
-lost on this replica, but may have reached the edit on another. The next change must beat it without knowing its count.
-So an edit has a `Stamp`, with a time called its *floor*. A merge raises the floor if the origin was replaced. From then
-on, TTL changes of the edit beat those of earlier values, whatever their counts.
+A third write can overwrite the new TTL on one replica, while another replica has already merged it into the edit. The
+next EXPIRE on the first replica must still win, without knowing the count to beat. So a merge that finds the origin
+overwritten records the edit's time as its *floor* (`Stamp`). From then on, TTL changes of the edit beat those of values
+older than the floor, whatever their counts.
 
 Replicas converge, because a merge only raises a stamp, and with equal stamps only raises the expiry (`_rank`).
 
-Rejected: an expiry element for every string (each get would pay); changing TTLs at the key's coordinator (no help in a
-partition); a count above all that may have been dropped (it would beat a longer concurrent TTL).
+Rejected: storing every string's TTL apart from its value (each get would pay); changing TTLs at the key's coordinator
+(no help in a partition); skipping ahead in the count (it would beat a longer concurrent TTL).
 """
 
 from __future__ import annotations
@@ -40,20 +39,20 @@ from quorate.node.crdt.elements import EXPIRY, elements_of, expiry_elements, lat
 from quorate.storage.element_types import Expiry
 
 Origin = tuple[int, ...]
-"""Identifies where a TTL began: (actor, last reserved counter) for a put, or (0, HLC time) for the creation of a
+"""Identifies the write at which a TTL began: (actor, counter) for a put, or (0, HLC time) for the creation of a
 counter."""
 
 _CHANGES_MAX: Final = KIND_MAX // EXPIRY_CHANGED - 1
 _PER_MS: Final = 1_024
-"""A counter keeps no count of its TTL changes. The time of a change serves as the count, in this many steps per
-millisecond."""
+"""Converts a time into a count of TTL changes, at this many per millisecond. Counter keys use the time as their
+count."""
 _NEVER_MS: Final = 1 << 43
 """Stands for "never expires" in `next_change`. Real expiries are capped just below it."""
 
 
 class Stamp(NamedTuple):
-    """Orders the TTL changes of an edit. Both fields are the HLC times at which values were written, not the times at
-    which their TTLs changed."""
+    """Decides between concurrent TTL changes of an edited value. Both fields are HLC times at which values were
+    written, not at which their TTLs changed."""
 
     changed_on: int = 0
     """The time of the latest edit whose expiry was changed; 0: none."""
@@ -66,7 +65,7 @@ class Stamp(NamedTuple):
 
 
 class Version(NamedTuple):
-    """The expiry that one sibling or element states for an origin."""
+    """One candidate for a value's expiry in a merge, taken from a sibling or from a counter's TTL."""
 
     origin: Origin
     changes: int
@@ -143,8 +142,7 @@ def _with_latest(value: Sibling, versions: list[Version], left: Record, right: R
     floor = min(max(floors, default=0), value.time)
     rivals = [present, *[one for one in related if one.own and _applies(one, present)]]
     latest = max(rivals, key=lambda one: _rank(one, min(_changed_on(one, value), floor)))
-    # Store the highest `changed_on` of all candidates. Otherwise raising the floor later could restore an expiry that
-    # one of them had replaced.
+    # Keep the highest `changed_on` of all candidates, so that an expiry that has lost here cannot win a later merge.
     if floors and (stamp := Stamp(max([_changed_on(one, value) for one in rivals]), floor)) != present.stamp:
         value = value.with_origin(present.origin, stamp)
     if latest is present:
@@ -175,17 +173,16 @@ def _applies(version: Version, to: Version) -> bool:
 
 
 def _changed_on(version: Version, value: Sibling) -> int:
-    """The `Stamp.changed_on` of `version`, adjusted for use in the stamp of `value`.
+    """The `Stamp.changed_on` with which `version` competes for the expiry of `value`.
 
-    `version` may belong to a concurrent edit that is later than `value`, but was dropped. Its TTL change must not
-    outrank those of `value`, so its time is capped below that of `value`, unless the change was made after its floor
-    was set.
+    A TTL change on another, concurrent edit must not outrank changes on `value` just because that edit is newer. So its
+    time is capped below that of `value`, unless it has reached its own `Stamp.floor`.
     """
     changed_on, floor = version.stamp or Stamp()
     return changed_on if version.dot == value.dot or 0 < floor <= changed_on else min(changed_on, value.time - 1)
 
 
 def _rank(version: Version, changed_on: int) -> tuple[int, ...]:
-    """The sort key for the expiries of one origin; the highest wins. On a tie, the bucket's TTL beats the key's own,
-    because it began to apply only after the key's own had passed."""
+    """The sort key for competing expiries; the highest wins. On a tie, the bucket's default TTL beats one set by a
+    client, because the default applies only after the client's TTL has passed."""
     return changed_on, version.changes, not version.own, not version.expiry_ms, version.expiry_ms

@@ -1,12 +1,13 @@
 """Keeps a put with a context from replacing expired values that its client has not read.
 
-Another region, or the other side of a partition, may have extended their TTL.
+These values may still be live: another region, or the other side of a partition, may have extended their TTL.
 
-- For strings, the context names their actors (`Context.unread`), and the put lowers its clock so that it does not cover
-  them.
-- That cannot work for the *elements* of a counter or collection, whose actors have also written live elements. So
-  `Context.since` says when the key's current life, or *key epoch*, began. The put keeps everything older, and separates
-  it from the new value with a *boundary* element (`key_epochs`).
+For strings, the context names their writers (`Context.unread`), and the put lowers its clock so that it does not cover
+them.
+
+For the *elements* of a counter or collection, a lower clock would also spare the same writers' live elements. So
+`Context.since` says when the key's current life, or *key epoch*, began. The put keeps everything older, and separates
+it from the new value with a *boundary* element (`key_epochs`).
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from quorate.storage.element_types import Element, Elements, Expiry
 
 
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
-    """Adjust the `context` of a read of `record`, so that a put keeps expired values that may live elsewhere."""
+    """Adjust the `context` of a read of `record`, so that a put with it does not replace the expired values."""
     if not has_names(record.elements):
         unread = spared_strings(record, now_ms, rules)
         if not unread:
@@ -47,8 +48,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         context, end = _showing(context, read), max([one.time for one in unread]) + 1
         is_last = all(one.counter == record.clock[one.actor] for one in unread)
         if not is_last and all(one.time >= end or one.kind == TOMBSTONE for one in read):
-            # The actor of an expired string has written elements since, so lowering the clock would not work. Use
-            # `since` instead.
+            # An expired string's writer has made later writes, which a lowered clock would not cover. Use `since`
+            # instead.
             return replace(context, time=max(context.time, end), since=end)
         return replace(context, unread=tuple([one.actor for one in unread]))
     found = key_epoch_of(record, now_ms)
@@ -64,8 +65,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
 
 
 def _showing(context: Context, read: list[Sibling]) -> Context:
-    """`context`, for a client that has read only the siblings `read`. It omits the ids of replaced puts (`ended`) that
-    only the other siblings list, because passing those ids on could hide those siblings."""
+    """Narrow `context` to the siblings that the client has `read`. This drops the ids of replaced puts (`ended`) that
+    only unread siblings list, because a put that carried those ids could hide the unread siblings."""
     return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
 
 
@@ -74,8 +75,8 @@ def strings_before(record: Record, since: int) -> list[Sibling]:
 
 
 def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: Rules) -> Context:
-    """`seen`, with `unread` reduced to the expired values that fit beside a new value of `new_bytes`. Raises
-    `CallerError` if too many must stay."""
+    """Return `seen` with only as many `unread` values as fit in the record beside a new value of `new_bytes`. Raises
+    `CallerError` if those that must be kept do not fit."""
     unread = [
         one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
     ]
@@ -112,7 +113,7 @@ def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules:
     """The `expired` elements that a put keeps, with the boundaries between their key epochs. Raises `CallerError` if
     too many must stay.
 
-    A put must drop old epochs itself, because writes of elements drop them only when they find the key expired.
+    If there are many epochs, old ones are dropped here. Other writes drop them only when the key has expired.
     """
     times = sorted([element.time for element in expired])
     after = {

@@ -91,8 +91,7 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
     kept = {index.name: index for index in table.get(bucket, ()) if index.name not in change.drop}
     for index in change.create:
         index.check()
-        # Hash the definition too, not only the ring version: after `quorate force`, two rings can have the same
-        # version.
+        # The ring version alone would not make the id unique: after `quorate force`, two rings can share a version.
         number = xxh3_64_intdigest(msgspec.msgpack.encode((version, bucket, index)))
         if not kept.setdefault(index.name, replace(index, id=number)).is_like(index):
             raise CallerError(f"index '{index.name}' exists with another field or type. Drop it first")

@@ -186,8 +186,8 @@ class IndexEntries:
         batch: list[WriteOperation] = []
         for build, row, old, found in zip(builds, rows, self._engine.get_many(Space.META, rows), possible, strict=True):
             terms = {term for term in found if len(term) <= TERM_BYTES_MAX}
-            # A damaged row counts as empty, so the key's old entries are not deleted. That is safe: queries check each
-            # key.
+            # If this row is damaged, the key's old entries stay. That is safe, because a query verifies each key it
+            # finds.
             before = _decode_terms(raw) if old is not None and (raw := opened(old)) else set()
             if terms != before:
                 prefix = build.entries_prefix(bucket)
@@ -229,7 +229,7 @@ class IndexEntries:
         return int.from_bytes((stored and opened(stored)) or b"", "big")
 
     def rebuild_if_clock_was_ahead(self, build: Build) -> None:
-        """Index all records again if the clock was far ahead when `without_expired` ran: it may have dropped live
+        """Rebuild the index if `without_expired` ran while the clock was far ahead, and so may have removed unexpired
         keys."""
         if self._pruned_ms(build) > self._ports.clock.wall_ms() + self._ports.options.clock_skew_max_ms:
             self.write([(Space.META, build.prefix + b"x", None), build.moved_to(b"")])

@@ -1,10 +1,10 @@
 """The requests and cursors of change feeds.
 
 Each member lists a bucket's keys in the order in which they last changed in its own store. A reader follows all these
-lists, and reads each listed key. An acknowledged write is in the lists of several replicas, and every transfer lists it
-again. So a reader misses no key while members fail, join and leave, but it may get a key more than once.
+lists, and reads each listed key. An acknowledged write is in the lists of several replicas, and a member that receives
+a copy later lists it too. So a reader misses no key while members fail, join and leave, but may get a key twice.
 
-A replicated log for each bucket is no alternative: writers would need a majority, even in always-writable buckets.
+Rejected: a replicated log for each bucket. Writers would need a majority, even in always-writable buckets.
 """
 
 from __future__ import annotations
@@ -34,8 +34,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """A reader's position in one member's list."""
 
     run: Hash = 0
-    """Identifies the run of the member, from one start to the next. After a crash, a new run may reuse entry
-    numbers."""
+    """Changes each time the member starts. It is needed because entry numbers may be reused after a crash."""
     number: Count = 0
     """The number of the last entry that was read."""
 

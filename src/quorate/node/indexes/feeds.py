@@ -90,7 +90,7 @@ class Feeds:
         return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
 
     def on_ring(self) -> None:
-        """Start the task that lists expired keys, if the ring declares a feed. The task ends when no feed is left."""
+        """Start the task that adds expired keys to change feeds, if any feed exists. It ends when no feed is left."""
         if not self._running and self._feeds():
             self._running = True
             run(self._run_timers(), lambda _: None)
@@ -123,11 +123,8 @@ class Feeds:
         return is_declared and not self._stopped and not self._node.read_only_mode.reason
 
     def _fire(self, feed: Feed) -> int:
-        """Update the feed for some keys that have expired or whose entries are due for deletion, and return their
-        number.
-
-        Raises `StorageError`.
-        """
+        """Process one batch of the feed's due timers, which report expired keys and delete old entries. Returns the
+        number of keys processed. Raises `StorageError`."""
         batch: list[WriteOperation] = []
         keys: dict[bytes, None] = {}
         size_bytes, now_ms = 0, self._ports.clock.wall_ms()
@@ -140,7 +137,7 @@ class Feeds:
             if size_bytes >= SCAN_CHUNK_BYTES:
                 break
         if batch:
-            # Lower the bound: this batch may add timers that are due before `due_ms`.
+            # `due_ms` must not be later than the earliest timer, and this batch may add earlier ones.
             feed.due_ms = min(feed.due_ms, now_ms)
             self._entries.write(batch)
         return len(keys)

@@ -59,8 +59,7 @@ class Lookup:
         limit_ms = request.timeout_ms or self._ports.options.request_timeout_ms
         ends_ms, removed_ms = clock.monotonic_ms() + limit_ms, 0
         if request.age_ms and self._view.level >= REMOVALS_LEVEL:
-            # Ask for the entries removed since the page's first request. Add the timeout, as a replica may answer that
-            # late.
+            # Also ask for the entries removed in the last `age_ms`, plus the time that a replica may take to answer.
             removed_ms = int(request.age_ms + limit_ms + self._peers.patience_ms(self._view.other_numbers))
         for _ in range(ATTEMPTS_MAX):
             version = self._view.version
@@ -134,16 +133,15 @@ class Lookup:
         if build is None or not self._view.serves or self._node.read_only_mode.broken:
             return IndexReply(question.id, Status.NOT_READY)
         try:
-            # Flush before calling `complete`: if a queued record cannot be indexed, its partition is no longer
-            # complete.
+            # Write the queued records first. If one cannot be indexed, `complete` must leave out its partition.
             self._node.storage.commits.flush()
             if not build.index.attributes:
                 self._entries.rebuild_if_clock_was_ahead(build)
             partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
             if question.removed_ms and not self._entries.removals.reaches_back(question.removed_ms):
                 return IndexReply(question.id, Status.NOT_READY)
-            # Delete the entries of expired keys on a follow-up request (`removed_ms` is set), since such keys are the
-            # usual reason for one. DynamoDB indexes skip this.
+            # A query usually asks again (with `removed_ms`) because listed keys had expired, so delete their entries
+            # now. DynamoDB indexes skip this.
             prunes = question.removed_ms and not build.index.attributes and not self._node.read_only_mode.reason
             limit = min(question.limit, PRUNED_MAX) if prunes else question.limit
             entries, upto = self._entries.listed(

@@ -47,7 +47,8 @@ class EntriesRequest(msgspec.Struct, frozen=True):
     answer."""
     timeout_ms: int = 0
     age_ms: int = 0
-    """If a page of results takes several requests: the time since the first. Entries removed since are listed too."""
+    """The time since the first request for this page of results. Replicas also list the entries removed in that
+    time."""
     members: Sequence[int] = ()
     """The members that have answered all earlier requests for this page. Only their answers count. Empty means all."""
 

@@ -36,7 +36,7 @@ class _Row(NamedTuple):
 
 
 class CompletionStore:
-    """The recent completion records. It is empty except for minutes after a node failure or membership change."""
+    """The recent completion records. There are none, except in the minutes after a failure or membership change."""
 
     def __init__(self, ports: Ports, commits: CommitQueue) -> None:
         self._ports = ports
@@ -91,7 +91,8 @@ class CompletionStore:
             self._commits.put_meta(_COMPLETE_KEY, self._complete_document())
 
     def about(self, key: bytes, names: Set[bytes], since_ms: float) -> list[CompletionRecord]:
-        """The records of `key` since `since_ms` that may concern the elements `names`, or supersede another."""
+        """The records of `key` since `since_ms` that may concern the elements `names`, or replace an earlier attempt's
+        record."""
         found = []
         for row in reversed(self._by_key.get(key, ())):
             if row.since_ms < since_ms:

@@ -1,4 +1,4 @@
-"""Writes and reads *completion records* on a majority: which data recent pops have returned (`node.leases.takes`)."""
+"""Stores and reads *completion records* on a majority. They list what recent pops returned (`node.leases.takes`)."""
 
 from __future__ import annotations
 

@@ -32,8 +32,8 @@ def is_conditional(changes: tuple[Change, ...]) -> bool:
 
 
 def can_follow(record: Record | None, time: int, now_ms: int) -> bool:
-    """True if a write may be backdated to the HLC `time`. That must be after the record's last write, and after any
-    expiry that has passed, or the write would count as expired too."""
+    """True if a write to `record` can take the earlier HLC `time` as its timestamp. `time` must be after the record's
+    last write. It must also be after any TTL that has run out, or the write would count as expired."""
     if record is None:
         return True
     ends = [one.expiry_ms for one in record.siblings]

@@ -1,10 +1,9 @@
 """Makes commands that *take* data (remove it and return it to a client) mutually exclusive across regions.
 
-Each region grants its own leases (`node.leases.lease_table`). So pops, GETDEL, moves and *read-and-resets* (GETSET of a
-counter) also acquire a `TAKE` lease in the *first region* that stores the key. A holder in another region reads a
-majority of the first region's replicas, runs the command in its own region, and replies when such a majority has the
-result. So each holder sees the writes of all earlier ones. This happens outside the key's queue, so other writes never
-wait for another region.
+Each region grants its own leases (`node.leases.lease_table`). So pops, GETDEL, moves and GETSET of a counter also
+acquire a `TAKE` lease in the *first region* that stores the key. A holder in another region reads a majority of the
+first region's replicas, runs the command in its own region, and replies when such a majority has the result. So each
+holder sees the writes of all earlier ones. Other writes of the key never wait for this.
 
 A majority in every region would let one isolated region stop the others. Forwarding the command to the first region
 would miss the client's own writes, and would not exclude appends in the client's region.
@@ -45,10 +44,10 @@ from quorate.node.requests import PutRequest
 from quorate.storage.commit_queue import no_waiter
 
 OPEN_MS: Final = 100
-"""How long further commands can join a lease that is held."""
+"""After a lease is acquired, further commands for the same key can share it for this long."""
 RETRY_MS: Final = 20
-"""If a lease took longer than this to acquire, it is kept this long for the retries of pops that found their member
-gone. Under the next lease, they would lose the race again."""
+"""A lease that took longer than this to acquire is held this much longer, so that a pop that lost a race can retry
+under it."""
 
 _BUSY: Final = Failure("overloaded", "too many commands are waiting to take from this key", [], 100)
 
@@ -73,8 +72,8 @@ class FirstRegionSession:
         """True if a pop or GETDEL in this session may have removed data that its client has not received."""
 
     def use(self, have_prepares: bool) -> None:
-        """Make this node's writes of the key part of this session. `have_prepares` is True for pops and GETDELs, whose
-        outcome is in doubt if the lease is lost (`node.leases.origin_nodes`)."""
+        """Make this node's writes of the key part of this session. Pass `have_prepares` for pops and GETDELs: losing
+        the lease leaves their outcome unknown (`node.leases.origin_nodes`)."""
         self.lease.is_in_doubt = have_prepares
         self._region.sessions[self._key] = self
 
@@ -116,7 +115,7 @@ class FirstRegionSession:
         return bool(is_stored)
 
     def release(self, has_taken: bool = True) -> None:
-        """Give up the lease. No outcome is in doubt unless a write `has_taken` data or has failed."""
+        """Give up the lease. Pass `has_taken=False` if no write of this session has removed data."""
         self._stop_using()
         self.lease.is_in_doubt &= has_taken or self.is_in_doubt
         self.lease.release()
@@ -172,7 +171,7 @@ class FirstRegionSession:
         return True
 
     async def _send(self, side: tuple[int, ...], body: bytes, version: int) -> int:
-        """Send `body` to the first usable replica in `side`, which already has its pages from earlier writes."""
+        """Send the record `body` to one replica in `side`, trying reachable ones first. Returns the status."""
         peers = self._node.peers
         for member in sorted(side, key=lambda one: not peers.usable(one)):
             left_ms = self._left_ms()

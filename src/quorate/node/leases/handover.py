@@ -44,7 +44,7 @@ class Handover:
     """The prepares and completion records of one write."""
 
     def __init__(self, leases: Leases, key: bytes, lease: QuorumLease | None) -> None:
-        """`lease` is None if the write only serves moves, which hold their own (`node.leases.move_locks`)."""
+        """`lease` is None if the write only serves commands such as RENAME, which hold their own (`move_locks`)."""
         self._leases = leases
         self._key = key
         self._lease = lease
@@ -54,7 +54,7 @@ class Handover:
         self._takes: dict[WaitingRequest, Take] = {}
         self._vague: list[WaitingRequest] = []
         self._has_left_out = False
-        """True if the write has dropped a request whose origin node may have a prepare."""
+        """True if a request was dropped from the write after its prepare may have been sent."""
 
     def reset(self) -> None:
         """Forget what the requests take, because the write is computed again."""
@@ -123,10 +123,10 @@ class Handover:
         return None if completion is None else replace(completion, origin_node=one.request.origin_node)
 
     def _needs(self, one: WaitingRequest) -> tuple[bool, bool]:
-        """Whether the request needs a completion record: (in this region, in the key's first region)."""
+        """Whether the request needs a completion record: (in this region, in the first region that stores the key)."""
         leases, changes = self._leases, one.request.changes
         is_move = is_of_move(changes)
-        if is_move and one.request.origin_node is not None:  # `InDoubtTake` stores its own record.
+        if is_move and one.request.origin_node is not None:  # `InDoubtTake` stores the completion record itself.
             return False, False
         has_lease = self._lease is not None and self._lease.is_held and self._lease.needs_completions
         here = self._has_left_out or (leases.locks.needs_completions(self._key) if is_move else has_lease)

@@ -30,7 +30,8 @@ _PAUSE_MS: Final = 20
 _PAUSE_MAX_MS: Final = 500
 _COMPLETION_MS: Final = 500
 _TWO_PLANS_VERSIONS: Final = 6
-"""Two membership changes take at least this many ring versions. After that many, a replica set may be unknown here."""
+"""Two membership changes take at least this many ring versions. If the ring has advanced that far, this node may have
+missed one of the key's replica sets."""
 _LEFT: Final = Failure("unknown", "the client has left, and the key may or may not be deleted")
 
 HasLeft = Callable[[], bool]
@@ -38,7 +39,7 @@ HasLeft = Callable[[], bool]
 
 
 class Prepared(NamedTuple):
-    """The contents of a prepare: the request's reply, and the versions that it is about to remove."""
+    """What the coordinator reports before a pop or GETDEL: the planned reply, and the versions that it will remove."""
 
     outcomes: tuple[Outcome, ...]
     take: Take
@@ -51,7 +52,7 @@ class _Undecidable(Exception):
 
 
 class InDoubtTake:
-    """A pop or GETDEL that was prepared and then failed, at its origin node."""
+    """Finds the outcome of one pop or GETDEL that failed after its prepare. It runs on the client's node."""
 
     def __init__(
         self,
@@ -121,18 +122,21 @@ class InDoubtTake:
         return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
 
     def _is_abandoned(self) -> bool:
-        """A GETDEL cannot be undone, so it is not completed for a client that has left. The value may then stay."""
+        """True if the request is a GETDEL whose client has left. It is then not completed, since the value would be
+        lost."""
         return self._request.changes[0].action == EXCHANGE and self._has_left()
 
     def _possible_replicas(self) -> tuple[int, ...]:
-        """Every member since the request began, if this node may have missed a ring that had other replicas."""
+        """All nodes that have been members since the request began, if this node may have missed a change of the key's
+        replicas. Otherwise empty."""
         before, now = self._ring, self._node.view.ring
         if now.version < before.version + _TWO_PLANS_VERSIONS:
             return ()
         return (*[one.number for one in before.members], *range(before.last_number + 1, now.last_number + 1))
 
     async def _remove(self) -> bool:
-        """Remove the data. True once a majority has both the data and its removal, so it cannot reappear."""
+        """Remove the data. True once a majority has seen the data's write and its removal, so that it cannot
+        reappear."""
         result = await self._write(self._removal)
         if isinstance(result, Failure):
             return result.kind == "wrong type"  # A client has replaced the key.
@@ -149,7 +153,7 @@ class InDoubtTake:
         return result
 
     async def _release(self, token: int) -> bool:
-        """Release the move lock. Returns True if it was held throughout."""
+        """Release the key's lock. Returns True if the lock was still held."""
         result = await self._put((Change(RELEASE, b"", token),))
         return isinstance(result, PutResult) and bool(result.outcomes[0])
 

@@ -1,12 +1,11 @@
-"""Decides which requests of a write depend on its lease, and how they fail without it.
+"""Decides which requests of a write depend on its lease (a timed lock on the key), and how they fail without it.
 
 One write of a counter or collection (`node.crdt.operation`) serves several requests. It drops those that are refused
-here, and continues with the others:
+here, and continues with the others. If the key is busy or its replicas are slow, every request that needs a lease is
+refused. If no majority is reachable, pops, GETDEL, moves, and edits that last-write-wins could lose are refused.
 
-- If the key is busy or its replicas are slow, every request that needs a lease is refused.
-- If no majority is reachable, pops, GETDEL, moves, and edits that last-write-wins could lose are refused.
-- A GETSET that turns out to return increments is a *read-and-reset*, which also needs a majority. With several regions
-  it leaves the write, and returns with a lease in the first region (`node.leases.first_region`).
+A *read-and-reset* is a GETSET of a counter. It also needs a majority. With several regions, it is dropped from the
+write, and tried again once the key's first region has granted a lease (`node.leases.first_region`).
 """
 
 from __future__ import annotations
@@ -46,7 +45,8 @@ def takes_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
 
 
 def edits_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
-    """The edits to refuse if no majority can grant the lease, because a concurrent edit could win by its timestamp."""
+    """The string edits to refuse without a majority, because last-write-wins could silently discard one of two
+    edits."""
     bucket, peers = node.view.bucket_of(key), node.peers
     refused = [one for one in requests if _edits_string(one.request.changes[0])]
     if not refused or not bucket.last_write_wins:
@@ -56,7 +56,7 @@ def edits_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
 
 
 def barred_resets(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:
-    """The read-and-resets to drop from the write, because they lack a majority or the first region's lease."""
+    """The counter GETSETs to drop from the write, because they lack a majority or the cross-region lease."""
     barred: list[WaitingRequest] = []
     for one in requests:
         changes = one.request.changes
@@ -67,12 +67,12 @@ def barred_resets(placement: Placement, requests: list[WaitingRequest], lacks_ma
         ):
             barred.append(one)
         elif changes[0].action in (CLEAR, EXCHANGE, PATCH):
-            break  # Later requests see only increments of this write, which no other coordinator can return.
+            break  # This request replaces the value, so later ones can read only this write's own increments.
     return barred
 
 
 def end_lease(lease: QuorumLease, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
-    """End the lease after the write. If it was lost earlier, the requests that needed it end as unknown."""
+    """Release the lease after the write. If it was lost meanwhile, requests that needed it get an unknown outcome."""
 
     def on_ended(lasted: bool) -> None:
         for one in requests:
@@ -88,6 +88,7 @@ def _edits_string(first: Change) -> bool:
 
 
 def _needs_majority(request: PutRequest) -> bool:
-    """True for a pop or GETDEL, a move, or the conditional return of a popped member, which a stale read would skip."""
+    """True for a pop, GETDEL or move. Also for conditionally putting a popped member back, since a stale read could
+    wrongly skip that."""
     changes = request.changes
     return takes_data(changes) or changes[0].action == LOCK_SOURCE or (request.is_requeue and needs_lease(changes))

@@ -1,30 +1,29 @@
 """The rules of quorum leases, and the table in which a replica keeps those it has granted.
 
-Each node chooses a key's coordinator by its own view of the replicas, so there are two whenever a replica leaves,
-returns or seems slow. A command that depends on the old value therefore acquires a lease from a majority of the
-replicas before it reads, and ends it when a majority has its write (`node.leases.quorum_lease`). Any two majorities
-overlap, so the next holder reads that write. A lease's *mode* decides which other leases it excludes.
+A key can have two coordinators whenever a replica leaves, returns or seems slow, because each node chooses one by its
+own view. A command that depends on the old value therefore acquires a lease from a majority of the replicas before it
+reads, and ends it when a majority has its write (`node.leases.quorum_lease`). Any two majorities overlap, so the next
+holder reads that write. A lease's *mode* decides which other leases it excludes.
 
 A grant expires, because its holder may have died. But the holder may only be paused, and write later. Two rules fence
 that write:
-
 - It must have an HLC time before `Grant.until`, and later holders write after that time. So it loses to their writes
   under last-write-wins.
 - It is acknowledged only if the lease was held throughout.
 
 The oldest refused request is granted next, or a busy coordinator would keep the key forever.
 
-A command that *takes* data (a pop, GETDEL or move) fails without a lease, because two clients could get the same data.
-With several regions it also needs a lease in the first region (`node.leases.first_region`). So does a *read-and-reset*:
-a GETSET whose reply includes increments. Only its coordinator can tell it from other GETSETs, after the read.
+A command that *takes* data (a pop, GETDEL, or a *move* such as RENAME) fails without a lease, because two clients could
+get the same data. With several regions it also needs a lease in the first region that stores the key
+(`node.leases.first_region`). So does a GETSET that turns out to read and reset a counter.
 
 A lease that expires, or whose write fails, may leave a pop or GETDEL *in doubt*: its data may or may not be removed.
 Later holders then list what they take in *completion records* (`node.leases.takes`).
 
 Grants are kept in memory, so a restarted node grants nothing for `HOLD_MS`.
 
-Handing all keys over when a node returns would not work, because a paused node does not know that it was away. Nor
-would repeating a write that turns out to be concurrent: the other may be acknowledged, and lose by its time.
+Two simpler designs fail. Handing keys back when a node returns misses a paused node, which does not know that it was
+away. Redoing a write that proves to be concurrent could discard the other write, which may already be acknowledged.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ EXPIRE: Final = 2
 """The mode for a change of a string's TTL. It excludes only `MOVE`, because a concurrent move could copy the value with
 its old TTL. Other writes merge with the change."""
 TAKE: Final = 3
-"""The mode in which commands of all regions lease a key in the first region, in order to take data."""
+"""The mode for a command that takes data from a key stored in several regions. The first region grants it."""
 _RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, EXPIRE), (MOVE,), (TAKE,))
 """For each mode, the modes that it excludes."""
 
@@ -54,10 +53,10 @@ HOLD_MS: Final = 200
 NEXT_MS: Final = 60
 """How long a refused request keeps its place in the line."""
 FIRST_REGION_ROUND_TRIPS: Final = 8
-"""Extra round trips in the timeout of a command that needs a `TAKE` lease: three of its own, and the rest for the
-holders ahead of it."""
+"""Round trips added to the timeout of a command that needs a `TAKE` lease: three for the command itself, and the rest
+for waiting in line."""
 KEPT_MS: Final = 60_000
-"""How long a replica remembers an expired grant that no other request takes over."""
+"""How long a replica remembers an expired grant, unless it grants the lease to another request first."""
 GRANTS_MAX: Final = 100_000
 LOCK_LAPSED: Final = Code.LOCK_EXPIRED.value
 
@@ -79,12 +78,12 @@ def takes_data(changes: tuple[Change, ...]) -> bool:
 
 
 def may_read_and_reset(changes: tuple[Change, ...]) -> bool:
-    """True for GETSET and SET with GET, which may return increments. A plain SET begins with a `CLEAR` instead."""
+    """True for GETSET and SET with GET, which may read a counter and reset it."""
     return changes[0].action == EXCHANGE and changes[0].value is not None
 
 
 def is_of_move(changes: tuple[Change, ...]) -> bool:
-    """True if these changes begin or complete a move at its source. They use the lease of the move's lock."""
+    """True if these changes lock or remove the source of a move (such as RENAME), and so run under its `MOVE` lease."""
     return changes[0].action in (LOCK_SOURCE, REMOVE_SEEN) or (adopts(changes) and not changes[1].name)
 
 
@@ -100,7 +99,7 @@ class Grant:
         self.since_ms = since_ms
         self.until = until
         self.is_target = False
-        """True for a lease on a move's target key. Once expired, it blocks nothing, but only a move revokes it."""
+        """True for a lease on the target of a RENAME or similar. After it expires, only a `MOVE` lease revokes it."""
         self.is_granted = False
         self.ends_ms = 0.0
 
@@ -116,7 +115,7 @@ class LeaseTable:
         self._refused: dict[tuple[bytes, int, int], Grant] = {}
         """The last refused request for each key, mode and member."""
         self.expired_until = 0
-        """The fencing time: no holder whose grant was taken over writes with a later HLC time."""
+        """The latest `Grant.until` of all expired grants that were revoked. New holders must write after this time."""
         self._in_doubt: dict[bytes, float] = {}
         """For each key with a pop or GETDEL in doubt, until when it needs completion records. Oldest first."""
         self._all_in_doubt_ms = float("-inf")
@@ -145,7 +144,7 @@ class LeaseTable:
         return asked.is_granted
 
     def end(self, member: int, number: int, is_in_doubt: bool = False, now_ms: float = 0.0) -> bool:
-        """End a lease. Returns True if it was granted, and no other request has taken it over."""
+        """End a lease. Returns True if it was granted, and has not since been revoked for another request."""
         grant = self._all.get((member, number))
         if grant is None:
             return False
@@ -155,14 +154,15 @@ class LeaseTable:
         return grant.is_granted
 
     def needs_completions(self, granted: Grant, now_ms: float) -> bool:
-        """True if an earlier lease may have left a pop or GETDEL in doubt, as one that never ended may have."""
+        """True if an earlier lease on the key may have left a pop or GETDEL in doubt. One that was never ended
+        counts."""
         if now_ms < max(self._all_in_doubt_ms, self._in_doubt.get(granted.key, now_ms)):
             return True
         writes = self._by_key.get((granted.key, WRITE)) if granted.mode <= MOVE else None
         return writes is not None and any(one.is_granted and one is not granted for one in writes.values())
 
     def suspect_all(self, since_ms: float) -> None:
-        """Require completion records for all keys, because how leases before `since_ms` ended is unknown here."""
+        """Treat all keys as in doubt, because this node does not know how the leases before `since_ms` ended."""
         self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + COMPLETIONS_KEPT_MS)
 
     def _note_in_doubt(self, grant: Grant, now_ms: float) -> None:
@@ -173,8 +173,8 @@ class LeaseTable:
             self._all_in_doubt_ms = max(self._all_in_doubt_ms, self._in_doubt.pop(oldest))
 
     def _rivals(self, asked: Grant) -> list[Grant]:
-        """The requests that conflict with `asked`. A member's writes and moves do not conflict with each other, because
-        it orders them itself."""
+        """The requests that conflict with `asked`. `WRITE` and `MOVE` requests from the same member do not conflict,
+        because that member orders them itself."""
         found: list[Grant] = []
         for mode in _RIVALS[asked.mode]:
             if others := self._by_key.get((asked.key, mode)):
@@ -182,7 +182,8 @@ class LeaseTable:
                 found += [one for one in others.values() if not (is_ordered and one.member == asked.member)]
         moves = self._by_key.get((asked.key, MOVE)) if asked.mode == WRITE else None
         if moves and any(one.is_granted and one.member == asked.member for one in moves.values()):
-            # Skip the line: the refused requests wait for this member's move, and the move waits for this write.
+            # This write skips the line, or it would deadlock: the line waits for its member's `MOVE`, which waits for
+            # it.
             return [one for one in found if one.is_granted]
         return found
 

@@ -33,9 +33,10 @@ class LeaseAsk(PeerRequest, frozen=True, tag=220):
     key: StorageKey
     mode: Annotated[int, Meta(ge=0, le=3)]
     since_ms: Count
-    """The Unix time at which the command began to wait. The oldest refused request is served first."""
+    """When the command began to wait (Unix ms). Among competing requests, the one that has waited longest goes
+    first."""
     until: Annotated[int, Meta(ge=0, le=2**63 - 1)]
-    """The latest HLC time that the sender's write will have."""
+    """An upper bound on the HLC time of the write that the sender will make under this lease."""
     is_target: bool = False
     """True if the lease is for the target of a move (`node.leases.lease_table.Grant.is_target`)."""
 
@@ -54,7 +55,8 @@ class LeaseEnd(PeerMessage, frozen=True, tag=221):
 
 
 class LeaseReply(PeerReply, frozen=True, tag=222):
-    """`OK`: the lease is granted or, after `LeaseEnd`, was held throughout. `NOT_READY`: granted, no `digest`."""
+    """Answers `LeaseAsk` (`OK`: granted; `NOT_READY`: granted, but `digest` is unknown) and `LeaseEnd` (`OK`: the lease
+    was held throughout)."""
 
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
     """An HLC time after the writes of all earlier holders."""
@@ -66,7 +68,7 @@ class LeaseReply(PeerReply, frozen=True, tag=222):
 class TakePrepareReply(PeerMessage, frozen=True, tag=229):
     id: Count
     accepted: Annotated[list[OriginNode], Meta(max_length=CHANGES_WAITING_MAX)]
-    """The requests that may go ahead. The others have ended, and must take nothing."""
+    """The requests that may go ahead. The others have already ended at their origin node, and must remove nothing."""
 
 
 class TakePrepare(PeerMessage, frozen=True, tag=228):

@@ -64,7 +64,7 @@ from quorate.node.versions.contexts import context_of
 HOLD_MS: Final = 1_000
 """How long a lock makes others wait. The limit exists because its holder may have died."""
 LEASE_MS: Final = 500
-"""How long a lock's lease lasts. Other nodes must be able to wait it out within the timeout of one request."""
+"""How long a lock's lease lasts. It is shorter than a request's timeout, so a request can wait for it to expire."""
 KEPT_MS: Final = 60_000
 """How long a lock lasts if no request waits for it."""
 LOCKS_MAX: Final = 10_000
@@ -85,10 +85,10 @@ def is_lock_request(request: object) -> bool:
 
 
 def needs_one_coordinator(request: PutRequest) -> bool:
-    """True if all nodes must send `request` to the first usable replica, even if that is slow.
+    """True if `request` must go to the key's first usable replica, even if that replica is slow.
 
-    Nodes disagree on which replica is slow. Two coordinators would wait for each other's leases, and the write of a
-    …STORE command would not find its lock.
+    Nodes disagree on which replica is slow, so avoiding it would give the key two coordinators. They would wait for
+    each other's leases, and a write could miss its lock.
     """
     changes = request.changes
     if not changes:
@@ -111,14 +111,14 @@ def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement
 
 
 def may_wait(request: PutRequest) -> bool:
-    """True if a move lock can make `request` wait. It must have changes."""
+    """True if a move lock can make `request` wait. `request.changes` must not be empty."""
     first = request.changes[0]
     waits = first.action in (LOCK_SOURCE, LOCK_TARGET, EXCHANGE, REMOVE, PATCH) or first.name == EXPIRY
     return waits and request.step is None
 
 
 class _Lock:
-    """One move's lock on one key, and its leases. A source may need two (`node.leases.first_region`)."""
+    """One move's lock on one key, with its lease. A source may need a second lease, in another region."""
 
     def __init__(self, first_region: FirstRegion, key: bytes, change: Change, since_ms: float) -> None:
         node = first_region.grantor.node
@@ -126,7 +126,7 @@ class _Lock:
         self.is_source = change.action == LOCK_SOURCE
         self.since_ms = since_ms
         self.holds_ms = HOLD_MS
-        # The copy has to reach the other regions before the source is removed (`node.regions.moved_copies`).
+        # Extend the lease by a round trip to the farthest region, since the move waits for its copy to arrive there.
         self._lease_ms = LEASE_MS + int(node.peers.patience_ms(node.view.placement_of(key).all_replicas))
         self.lease = QuorumLease(first_region.grantor, key, MOVE, self._lease_ms)
         self.lease.is_target = not self.is_source
@@ -136,7 +136,7 @@ class _Lock:
         self._is_released = False
 
     async def acquire(self, left_ms: Callable[[], int]) -> Failure | None:
-        """Acquire the leases, or return why not. A target is only written, so it can do without a majority."""
+        """Acquire the leases, or return why not. Only the move's source needs a majority to grant its lease."""
         node, lease = self._first_region.grantor.node, self.lease
         if self.is_source and node.view.placement_of(self._key).first_sides:
             session = self._session = FirstRegionSession(self._first_region, self._key, self._lease_ms)
@@ -172,7 +172,8 @@ class MoveLocks:
         """The locks by storage key, oldest first."""
 
     def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
-        """Wrap `reply` on the client's node, to retry while the key is locked, or to find the lock to release."""
+        """Wrap `reply` so that a request that meets a lock is retried, and a release that finds no lock is sent to all
+        replicas. Runs on the node that the client is connected to."""
         if may_wait(request):
             return self._asking_again(request, timeout_ms, reply)
         return self._releasing_anywhere(request, reply) if request.changes[0].action == RELEASE else reply
@@ -221,7 +222,8 @@ class MoveLocks:
         return on_result
 
     def needs_completions(self, key: bytes) -> bool:
-        """True if a move must record what it removes (`node.leases.takes`). Without a lock, assume it must."""
+        """True if a move must store a record of what it removes, so that no other client also gets it
+        (`node.leases.takes`). Also true if the key has no lock."""
         lock = self._locks.get(key)
         return lock is None or not lock.lease.is_held or lock.lease.needs_completions
 
@@ -253,7 +255,8 @@ class MoveLocks:
         return True
 
     def holding(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
-        """Keep the lock from expiring during a write that carries its token. Returns that write's `reply`."""
+        """Keep the key's lock from expiring during a write by its holder. Returns `reply`, wrapped to end that
+        extension."""
         lock, clock = self._locks[key], self._node.ports.clock
 
         def on_result(result: PutResult | Failure) -> None:
@@ -318,8 +321,8 @@ class MoveLocks:
             self._locks.pop(key).release()
 
     def _cannot_be_removed(self, key: bytes) -> Failure | None:
-        """The error if the key has too many counters to delete safely (`node.crdt.sums`). A move must fail before it
-        copies, not after."""
+        """The error if the key has too many counters to be deleted (`node.crdt.sums`). A move checks this before it
+        copies."""
         storage = self._node.storage
         try:
             record, marker, _ = storage.records.previous(key)
@@ -343,5 +346,6 @@ def _conflicts(request: PutRequest, lock: _Lock) -> bool:
 
 
 def _is_repeat(request: PutRequest) -> bool:
-    """True if an earlier attempt may have been applied. A retry after a wait would count as a new write."""
+    """True if `request` is a retry of a write that may already be applied. It must not wait for a lock, because it
+    would then be sent again as a new write."""
     return request.repeated or (request.delivery is not None and request.delivery.attempt > 0)

@@ -53,7 +53,8 @@ class _Attempt:
         self._ring = node.view.ring
 
     def on_failure(self, failure: Failure, completions: Completions, timeout_ms: int, reply: PutReply) -> None:
-        """Reply to a failed attempt with what its prepare, or the lack of one, shows about the outcome."""
+        """Handle a failed attempt. If its outcome is unknown: retry if no prepare came, or else find out what it
+        took."""
         prepared, is_unknown = self.prepared, failure.kind == "unknown"
         if prepared is None and is_unknown:
             self._try_again(failure, timeout_ms, reply)
@@ -76,7 +77,8 @@ class _Attempt:
         node.ports.count("takes_in_doubt")
         result = await take.resolve()
         if isinstance(result, Failure) and result.kind == "unknown":
-            return _with_data(result, request, prepared)  # A half-closed client can still read this.
+            # A client that has closed only its sending side can still read this error.
+            return _with_data(result, request, prepared)
         if result is not None:
             return result
         log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", request.key[:128])
@@ -100,7 +102,7 @@ class OriginNodes:
     def attend(self, request: PutRequest, reply: PutReply, has_left: HasLeft) -> tuple[PutRequest, PutReply]:
         """Register `has_left` for a pop or GETDEL, so that nothing is taken after its client disconnects.
 
-        A request cannot carry a function to `open`, so it carries a ticket as its `origin_node` through all attempts.
+        The returned request carries an id in `origin_node`, by which `open` finds `has_left` for each attempt.
         """
         if not self._needs_prepare(request):
             return request, reply
@@ -119,7 +121,7 @@ class OriginNodes:
         if asked.origin_node in self._attempts or not self._needs_prepare(asked):
             return asked, reply
         has_left = _never if asked.origin_node is None else self._clients.get(asked.origin_node)
-        if has_left is None:  # The client has its reply, so the prepare will be refused.
+        if has_left is None:  # The client was already answered. No attempt is registered, so nothing can be taken.
             return asked, reply
         origin_node = self._new_id()
         attempt = self._attempts[origin_node] = _Attempt(self._node, asked, origin_node, has_left)

@@ -1,10 +1,10 @@
 """The quorum lease: `QuorumLease` acquires and ends it, and a `Grantor` on each replica grants it.
 
-Edits, moves, changes of a TTL and *takes* (pops, GETDEL) all use this lease; `node.leases.lease_table` explains its
+APPEND, RENAME, TTL changes and *takes* (pops, GETDEL) all use this lease; `node.leases.lease_table` explains its
 guarantees. A take is *in doubt* if it may have removed data that its client has not received (`node.leases.takes`).
 
-Grants carry the replicas' digests. If those agree, the holder needs no read, so a lease usually adds no round trip. A
-lease that ends before it expires was held throughout. Otherwise the holder asks the replicas whether it was.
+Grants carry the replicas' digests. If those agree, the holder needs no read, so a lease usually adds no round trip. If
+the holder finishes after the lease has expired, it asks the replicas whether another node took it over meanwhile.
 
 Without a majority there is no lease, and the caller decides whether to continue.
 """
@@ -36,7 +36,8 @@ ASK_AGAIN_MS: Final = 5
 REFUSED_WAIT_MS: Final = 20
 """How long to wait for the other replicas after one has refused the lease."""
 SILENT_ROUNDS_MAX: Final = 2
-"""After this many unanswered rounds, a w=1 write goes on without a lease. A local pause can cost one round."""
+"""After this many unanswered rounds, a w=1 write goes on without a lease. One round is too few, because this node
+itself may have been paused."""
 CONNECTING_MS: Final = 600
 """A restarted node waits this long for its peers before it continues without a lease."""
 
@@ -82,7 +83,8 @@ def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -
 
 
 def region_replicas(placement: Placement) -> Sides:
-    """The replica sets that grant this region's leases. Successive rings share a set, so majorities overlap."""
+    """The replica sets that grant this region's leases. While replicas change within the region: the old and the
+    new."""
     return placement.sides if placement.sides and not placement.hands_over else (placement.read_replicas,)
 
 
@@ -123,7 +125,7 @@ class Grantor:
         if node.read_only_mode.reason or not node.view.serves:
             return LeaseReply(number, _REFUSED)
         if (key[0] << 8 | key[1]) in node.bootstrap.held_back:
-            return LeaseReply(number, _REFUSED)  # This replica may hold deleted values, and would refuse the write.
+            return LeaseReply(number, _REFUSED)  # An old copy was restored here, so writes are refused too.
         asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
         node.storage.hybrid_clock.observe(asked_time, node.ports.clock.wall_ms())
         now_ms = node.ports.clock.monotonic_ms()
@@ -199,7 +201,7 @@ class QuorumLease:
         self.is_in_doubt = False
         """True if ending this lease now may leave a take in doubt."""
         self.is_target = False
-        """True if the lease is for the target of a move (`Grant.is_target`)."""
+        """True if the lease is for the destination key of a command such as RENAME (`Grant.is_target`)."""
         self._key = key
         self._mode = mode
         self._replicas = replicas
@@ -210,7 +212,8 @@ class QuorumLease:
         self._is_ending = False
         self._is_invalid = False
         self._insists = False
-        """True once a write with w>1 has timed out on slow replicas. It then keeps asking, even suspected ones."""
+        """True once the lease for a write with w>1 has timed out. From then on, even suspected replicas are asked,
+        until the deadline."""
         self._ends_ms = self._asked_ms = 0.0
         self._hold_ms = self._version = self._until = self._after = self._contact_ms = self._silent_rounds = 0
         self._time = 0
@@ -394,8 +397,8 @@ class QuorumLease:
     # Using the lease.
 
     def agreed_digest(self, r: int) -> int:
-        """The digest of this node's record if the grants show that `r` replicas hold it, else `NO_PREVIOUS`. With more
-        than two grants it is never known, because the first ones can predate the last write."""
+        """The digest of this node's record if the grants show that `r` replicas hold it, else `NO_PREVIOUS`. More than
+        two grants prove nothing, because the earliest may have been given before the last write."""
         own, granted = self._node.ports.number, self._granted
         if not self.is_held or own not in granted or len(self._sides) > 1 or not r <= len(granted) <= 2:
             return NO_PREVIOUS
@@ -410,7 +413,8 @@ class QuorumLease:
         return is_old or self._is_invalid or self._version != self._node.view.version
 
     def meets_present_ring(self) -> bool:
-        """True if a lease acquired under the current ring would need a member that has granted this one."""
+        """True if this lease still excludes others after a ring change: every majority of the current replicas includes
+        a member that granted it."""
         present = self._replicas(self._node.view.placement_of(self._key))
         return any(are_majorities([side], self._granted) for side in present)
 
@@ -418,9 +422,10 @@ class QuorumLease:
         self._is_invalid = True
 
     def early_time(self) -> int:
-        """The HLC time for a conditional write (`node.leases.conditional_writes`), or 0 if there is none yet.
+        """The HLC time for a conditional write (`node.leases.conditional_writes`), or 0 if the lease must be requested
+        again.
 
-        If an earlier lease has expired, only a second request is certain to be later than its holder's write.
+        If the previous lease expired, the time of the first request may be earlier than the previous holder's write.
         """
         return self._time if self.is_held and (self._after or not self.needs_completions) else 0
 
@@ -436,7 +441,7 @@ class QuorumLease:
     def end(self, timeout_ms: int, done: Callable[[bool], None]) -> None:
         """End the lease after the write. `done` gets False if another node may have taken it over before."""
         node, own = self._node, self._node.ports.number
-        # A replica that has restarted has forgotten its grant.
+        # If a peer has come or gone, it may have restarted and forgotten its grant. Then only `HOLD_MS` is certain.
         certain_ms = self._hold_ms if self._contact_ms == node.peers.contact_changed_ms else HOLD_MS
         if not self.is_held or self._age_ms() < certain_ms:
             self.release()

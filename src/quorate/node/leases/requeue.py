@@ -1,12 +1,11 @@
-"""Puts back popped members that their client did not receive, from a node that cannot store their key.
+"""Puts popped members back if their client did not receive them. Used by a node that cannot store the key itself.
 
-Such a node is outside the bucket's regions, has no replica of a `strict` bucket, or has a failed disk. It must not
-forward the write: if that got no answer, a retry could follow another client's pop, and deliver a member twice.
+That node is outside the bucket's regions, is no replica of a `strict` bucket, or has a failed disk. It must not forward
+the write: a retry could arrive after another client's pop, and so deliver a member twice.
 
-So it creates the versions itself, under a new actor, and sends them as another region would
-(`node.regions.replication`). Receiving the same record again has no effect on a replica, even after a pop. The record
-is kept only in memory. Like any write from the other side of a partition, it has the time and TTL from when the key was
-last read.
+Instead it builds a record in memory, under a new actor, and sends that to the replicas (`node.regions.replication`).
+Receiving the same record again has no effect, even after a pop. The record has the time and TTL that the key had when
+it was last read.
 """
 
 from __future__ import annotations
@@ -42,10 +41,11 @@ class Requeuer:
         self._in_flight = 0
 
     async def put(self, key: bytes, request: PutRequest) -> PutResult | Failure:
-        """Requeue the members that `request` assigns. Its last change may set the TTL. The result has no outcomes."""
+        """Put back the members in `request.changes`, whose last entry may set the TTL. The result has no command
+        replies."""
         changes, clock = request.changes, self._node.ports.clock
         began_ms, ttl_ms = clock.monotonic_ms(), self._node.view.bucket_of(key).ttl_ms
-        if ttl_ms and not request.expiry_ms:  # Later parts must not restart the bucket's `ttl`.
+        if ttl_ms and not request.expiry_ms:  # Fix the expiry now, so all parts of the write share it.
             request = replace(request, expiry_ms=clock.wall_ms() + ttl_ms)
         members, ttl = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
         kept = self._node.storage.hints.in_memory

@@ -1,6 +1,7 @@
-"""Determines which stored versions each request of a write *takes*: removes, and returns or moves elsewhere.
+"""Determines which stored versions a client's request *takes*: removes, and returns or moves to another key.
 
-`node.leases.takes` uses the result. An *event* is one write, and a *shard* is one actor's part of a counter.
+`node.leases.takes` uses the result. An *event* is one write to a record, and may apply several requests. A *shard* is
+one actor's part of a counter.
 """
 
 from __future__ import annotations
@@ -34,7 +35,8 @@ def hands_out(changes: Sequence[Change]) -> bool:
 
 
 def shows_increments(event: ElementEvent) -> bool:
-    """True if the value that `event` has read includes increments. A non-numeric string hides them."""
+    """True if the value that `event` has read includes counter increments. They are ignored beside a non-numeric
+    string."""
     if not without_reset_increments(elements_of(event.found.elements, COUNTER), event.resets):
         return False
     return all(number_of(one.value) is not None for one in event.found.siblings[-1:])
@@ -82,19 +84,19 @@ class Takings:
         if first.action == REMOVE and (was_cleared or self._gone):
             found = [replace(one, is_handed_out=not was_cleared and one.name not in self._gone) for one in found]
         ranges = tuple(found)
-        if self._precomputed is None:  # A precomputed write has no further requests.
+        if self._precomputed is None:  # A write with `precomputed` has only one request.
             self._gone.update([one.name for one in ranges])
         return Take(ranges), False
 
     def _shown(self) -> tuple[VersionRange, ...]:
-        """The versions that make up the string's visible value. A non-numeric string hides the increments."""
+        """The versions that make up the key's value: the latest string and, unless that is non-numeric, the counter."""
         latest = self._strings[-1:]
         is_text = bool(latest) and number_of(latest[0].value) is None
         return (*map(_version_of_string, latest), *(() if is_text else self._shards))
 
     def _moved_string(self, read: Context) -> tuple[Take, bool]:
-        """What a move takes from a string. The `read` of a counter names neither its string nor the start of its
-        shards, so those come from the record."""
+        """What a command such as RENAME takes from a string or counter, given the context that it has `read`. For a
+        counter, the context does not list all versions, so they come from the record."""
         ranges = [VersionRange(COUNTER, name, 0, 1) for name in read.ended]
         ranges += [_version_of_string(one) for one in self._strings if seen.includes(read, one)]
         is_unchanged = read.clock == self._clock
@@ -126,7 +128,7 @@ def _versions_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[V
 
 
 def _moved_member(event: ElementEvent, name: bytes, read: Context) -> Iterator[VersionRange]:
-    """The versions that a move takes from a member: all that it has `read`, even if they are gone by now."""
+    """The versions of the member `name` that a move to another key takes: all it has `read`, even if gone by now."""
     yield from _versions_of(
         event, [one for one in elements_of(event.found.elements, name) if covers(read.clock, *one.dot)]
     )

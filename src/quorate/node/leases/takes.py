@@ -39,7 +39,7 @@ from quorate.node.requests import OriginNode
 from quorate.storage.element_types import ObservedReset
 
 COMPLETIONS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
-"""How long replicas keep a completion record, and how long holders store them after a take in doubt."""
+"""How long replicas keep a completion record, and how long lease holders keep writing them after an in-doubt take."""
 RANGES_MAX: Final = 4 * CHANGES_MAX
 
 
@@ -58,9 +58,9 @@ class CompletionRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     ranges: Ranges
     origin_node: OriginNode | None = None
     attempt: Count = 0
-    """Only the record of an origin node's highest attempt counts."""
+    """One request may store several completion records. Only the one with the highest `attempt` counts."""
     is_vague: bool = False
-    """True if a move may have taken more than `ranges`."""
+    """True if a command such as RENAME or SMOVE may have removed more versions than `ranges` lists."""
 
 
 def removal_of(take: Take) -> tuple[Change, ...]:
@@ -87,7 +87,7 @@ def is_known(take: Take, clock: VersionVector) -> bool:
 
 
 def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) -> list[CompletionRecord]:
-    """The completion records of all requests except `origin_node`, each from its latest attempt."""
+    """The latest completion record of each request, except for the request that `origin_node` identifies."""
     latest: dict[OriginNode, CompletionRecord] = {}
     others = []
     for completion in completions:
@@ -104,7 +104,8 @@ def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) 
 def share_of(
     changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[CompletionRecord]
 ) -> tuple[tuple[Outcome, ...] | None, tuple[VersionRange, ...]]:
-    """The outcomes (None: nothing is left) and versions of `take`, minus what `rivals` have returned."""
+    """The outcomes and versions of `take` that none of `rivals` has returned. The outcomes are None if nothing is
+    left."""
     own = _by_name([one for one in take.ranges if one.is_handed_out])
     theirs = _by_name([one for completion in rivals for one in completion.ranges if one.name in own])
     left = {name: _without(ranges, theirs.get(name, [])) for name, ranges in own.items()}
@@ -117,7 +118,7 @@ def share_of(
             return None, ()
         gone = total([*map(_amount, own[COUNTER]), *[-_amount(one) for one in ranges]])
         return (text_of(total([number, -gone])),), tuple(ranges)
-    # A member is returned whole, so it is lost if a rival has any of its versions.
+    # A member cannot be split, so this request gives it up if a rival has returned any of its versions.
     lost = {name for name in own if left[name] != own[name]}
     share = tuple([0 if change.name in lost else outcome for change, outcome in zip(changes, outcomes, strict=False)])
     return share if any(share) else None, tuple([one for name in own if name not in lost for one in own[name]])

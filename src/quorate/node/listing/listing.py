@@ -67,7 +67,7 @@ from quorate.storage.record_cache import Stored
 
 KeysReply = Callable[[KeysPage | Failure], None]
 Place = tuple[int, bytes]
-"""A position in the walk: a partition, and the first key or byte string to list in it."""
+"""A position in the walk: (partition, the key at which to continue)."""
 Candidate = tuple[int, bytes, int]
 """A key that may belong in the page: (partition, key, digest). The digest is `UNKNOWN_DIGEST` if replicas differ."""
 Found = dict[bytes, GetResult | None]
@@ -113,8 +113,8 @@ class Listing:
         self._counted_bytes = 0
         """How much of `_read_bytes` is already charged to the node's memory budget for clients."""
         self._scanned: dict[bytes, Stored] = {}
-        """This node's `conflicts=none` records at the time of its scan. A write may replace them before the peers
-        reply."""
+        """The `conflicts=none` records that this node has scanned. They are kept because a write may change the stored
+        ones before the peers reply."""
         self._scanned_bytes = 0
         self._begin, self._end = request.prefix + request.start, request.prefix + request.stop if request.stop else b""
         self._last_partition = node.view.ring.partitions - 1
@@ -210,7 +210,7 @@ class Listing:
             chosen += node.peers.nearest_first(placement.other_read_replicas, 0)
             chosen = [member for member in chosen if member not in self._silent]
             missing = [number for number in placement.read_replicas if number not in chosen]
-            # Fewer than r replicas are enough if none is missing, as in a small cluster.
+            # A cluster with fewer than r replicas can still list the partition, if all of them are available.
             if len(chosen) < bucket.r and missing:
                 return [], missing
             asked.update(dict.fromkeys(chosen[: bucket.r], True))
@@ -290,7 +290,7 @@ class Listing:
             self._scanned = {}
 
     def _merge(self, answers: Answers) -> None:
-        """Merge the replicas' lists for each partition, up to the key that all R have reached."""
+        """Merge the replicas' lists for each partition, up to the last key that all R lists cover."""
         asked_members = {member: True for asked in self._asked.values() for member in asked}
         first = next(iter(self._asked))
         silent = [

@@ -88,7 +88,7 @@ class Scanner:
             budget.records -= 1
             budget.size_bytes -= len(stored)
             if not is_storage_key(stored_key, self._partitions):
-                continue  # Skip a malformed key from an earlier release, because peers would refuse the reply.
+                continue  # Skip a malformed key stored by an earlier release: peers would refuse a reply with it.
             found = self._look_at(bucket, stored_key, stored, now_ms)
             is_register = self._view.has_registers and self._view.bucket_of(stored_key).serialised
             if mixed and not self._view.bucket_epochs.is_live(split_storage_key(stored_key)[1]):

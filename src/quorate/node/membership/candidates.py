@@ -163,7 +163,7 @@ class Candidates:
         self._heard.pop(message.id, None)
         if len(self._heard) >= CANDIDATES_MAX and len(self.present()) >= CANDIDATES_MAX:
             del self._heard[next(iter(self._heard))]
-        # The entry was removed above, so it goes last. The first entry is therefore always the oldest.
+        # The `pop` above makes this entry go last, so the first entry is always the oldest.
         self._heard[message.id] = (message, self._ports.clock.monotonic_ms())
 
     def _own_peer_address(self) -> str:

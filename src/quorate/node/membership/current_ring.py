@@ -97,7 +97,7 @@ class CurrentRing(LocalRing):
         self.on_message: Callable[[int, PeerMessage, float], None] = lambda member, message, age_ms: None
         """Handles a parked request once the newer ring has arrived."""
         self.on_fork: Callable[[RingValue], None] = lambda ring: None
-        """Called on a fork: with a decided ring that conflicts with the history of this node's ring (`paxos.forks`)."""
+        """Called with a decided ring that conflicts with the history of this node's ring (`paxos.forks`)."""
         self.on_forgotten: list[Callable[[], None]] = []
         """Called when this node finds that it has lost the record of its Paxos votes."""
         saved, is_suspected = self._opened(founding, newborn, new_cluster)
@@ -278,7 +278,7 @@ class CurrentRing(LocalRing):
             self._ports.transport.send(member, Announcement(self.for_member(member, ring)))
 
     def ask(self, member: int, wanted: int = 0) -> None:
-        """Ask `member` for its ring, hoping for version `wanted` (0 for any newer one). Skips a rapid repeat."""
+        """Ask `member` for its ring, expecting version `wanted` (0: any newer one), unless it was asked just now."""
         now_ms = self._ports.clock.monotonic_ms()
         asked_ms, asked_for = self._asked.get(member, (-ASK_INTERVAL_MS, 0))
         if now_ms - asked_ms < ASK_INTERVAL_MS and wanted <= asked_for:
@@ -296,9 +296,9 @@ class CurrentRing(LocalRing):
             self._told[member] = ring.version
 
     def for_member(self, member: int, ring: RingValue) -> RingValue:
-        """Return the copy of `ring` to send to `member`. For a former member, it omits a newly added cluster secret.
+        """Return the copy of `ring` to send to `member`. A former member's copy omits any newly added cluster secret.
 
-        The omission changes the ring's digest, so the rings of former members are not checked for conflicts.
+        That copy has a different digest, so a former member's digest is never taken as a sign of conflicting rings.
         """
         return ring if member in self.view.names else without_newer_secrets(ring)
 

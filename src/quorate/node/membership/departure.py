@@ -85,7 +85,7 @@ class Departure:
     def _look(self) -> None:
         for number in self._view.other_numbers:
             if self._peers.connected(number):
-                # Keep asking for newer rings, because members announce them only to other members.
+                # Ask for newer rings, because this node is no longer a member and is not told of them.
                 self._rings.ask(number)
         now_ms = self._ports.clock.monotonic_ms()
         handed_over = self._ports.counters.get("strays_handed_over", 0)

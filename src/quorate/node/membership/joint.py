@@ -60,10 +60,10 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     all_replicas: tuple[int, ...] = ()
     """The members of all regions that store the partition, in the same order on every node."""
     given_up: tuple[tuple[int, ...], ...] = ()
-    """Groups of members in other regions from which this region must also copy the partition during a plan.
+    """The old replicas in other regions from which this region must also copy the partition during a plan.
 
-    Set only if this region is the bucket's first after the plan. The groups are the old replicas in each region that
-    stops storing the partition or stops being first. If most old replicas are lost, the non-voting copies are added.
+    Set only in the bucket's first region after the plan. There is one group for each region that stops storing the
+    partition or stops being first. If most old replicas are lost, the non-voting copies are added.
     """
     copies: tuple[int, ...] = ()
     """This region's members that keep a non-voting copy, before or after the plan. They are also listed in `far` and
@@ -149,11 +149,10 @@ class JointPlacements:
         return self._before.serving(region, n_before, before), self._after.serving(region, n_after, after)
 
     def pairs(self, scheme: Scheme) -> dict[Change, int]:
-        """Return how many partitions go from each set of old replicas to each set of new ones. Empty without a plan.
+        """Count the partitions for each pair (old replicas, new replicas). Empty without a plan.
 
-        Each region that stores the buckets after the plan has its own pairs. For a new region, the old replicas are
-        those that served its clients before. A region that stops storing the buckets is paired with the new first
-        region.
+        Each region has its own pairs. If a region starts to store the buckets, its old replicas are those that served
+        its clients before. If it stops, its new replicas are those of the first region.
         """
         found = self._pairs.get(scheme)
         if found is None:
@@ -170,8 +169,7 @@ class JointPlacements:
         return found
 
     def _filled(self, scheme: Scheme) -> list[tuple[Lists, Lists]]:
-        """Return (lists of the old replicas, lists of the new replicas) for each transfer of data that the plan
-        needs."""
+        """Return the preference lists of (sources, destinations) for each data transfer that the plan needs."""
         kept = self._kept_after(scheme)
         found = [self._copy_lists(scheme, one) or self._served(scheme, one) for one in kept]
         found += [(self._before.of(one), self._after.of(kept[0])) for one in self._giving_up(scheme)]
@@ -196,14 +194,14 @@ class JointPlacements:
         return self._before.of(region) if region in before else self._served(scheme, region)[0], self._after.of(region)
 
     def _kept_after(self, scheme: Scheme) -> list[str]:
-        """Return the regions that store these buckets after the plan. If they vote as one group, return only the
-        first."""
+        """Return the regions that store these buckets after the plan; only the first, if one quorum spans them all."""
         kept = regions_kept(scheme)[1]
         regions = self._after.keeping(counts_of(scheme)[1], kept)
         return regions[:1] if kept & TOGETHER else regions
 
     def _giving_up(self, scheme: Scheme) -> list[str]:
-        """Return the regions from which the buckets' new first region must copy, in addition to its usual sources."""
+        """Return the regions that stop storing these buckets or stop being first. The new first region copies from
+        them."""
         return [*self._dropping(scheme), *self._former_first(scheme)]
 
     def _dropping(self, scheme: Scheme) -> list[str]:
@@ -219,9 +217,9 @@ class JointPlacements:
         return [region for region in kept_before if region not in bootstrap and self._after.has(region)]
 
     def _former_first(self, scheme: Scheme) -> list[str]:
-        """If the plan gives these buckets a new first region that must copy from the old one, return [the old one].
+        """Return the old first region, as a list of one, if the new first region must copy from it.
 
-        The list is empty otherwise, and also if `_dropping` returns that region already.
+        Otherwise, or if `_dropping` already returns that region, return an empty list.
         """
         if self.transition is None or self.transition.fills_next_first is not True or not self.changes_first(scheme):
             return []
@@ -229,9 +227,9 @@ class JointPlacements:
         return [] if first in self._dropping(scheme) else [first]
 
     def moves_only_leases(self, scheme: Scheme, pair: Change) -> bool:
-        """True if `pair` leads from the old first region's replicas to the new first region's.
+        """True if `pair` is (replicas in the old first region, replicas in the new one).
 
-        The latter store the partition already. They only take over the granting of leases (`node.leases.first_region`).
+        The new ones already store the partition, and only take over granting leases (`node.leases.first_region`).
         """
         regions = self._former_first(scheme)
         if not regions:

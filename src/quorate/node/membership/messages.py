@@ -23,9 +23,9 @@ from quorate.node.membership.paxos.protocol import RingValue
 class StandingReply(PeerMessage, frozen=True, tag=43):
     """The sender's progress in the current plan.
 
-    `confirmed` identifies the newest ring that the sender has stored, as (number of forced changes, version).
-    `bootstrapped` identifies in the same way the ring that began the last plan whose data the sender has finished
-    copying, or is (0, 0). An `id` of 0 marks a report that was sent without a `StandingAsk`.
+    `confirmed` is the newest ring that the sender has stored. `bootstrapped` is the first ring of the last plan for
+    which it has finished copying data, or (0, 0). Both are given as (number of forced changes, ring version). `id` is 0
+    if the report answers no `StandingAsk`.
     """
 
     id: Count
@@ -77,8 +77,8 @@ class Candidacy(PeerMessage, frozen=True, tag=44):
     key: Text = ""
     """Proves to a member that the sender owns `id` (`adapters.transport.candidate_proof`).
 
-    The candidate holds its private key here. The transport replaces it with a proof when sending, and with the verified
-    public key when receiving.
+    The joining node puts its private key here. Its transport sends a proof in place of the key, and the receiving
+    transport replaces that proof with the verified public key.
     """
     region: Reason = ""
 

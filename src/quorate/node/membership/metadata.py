@@ -93,10 +93,10 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
 
     @property
     def switching(self) -> dict[bytes, int]:
-        """The empty buckets (or `DEFAULTS`) whose `conflicts` mode is being changed. Being empty, they need no plan.
+        """Maps each empty bucket (or `DEFAULTS`) whose `conflicts` mode is changing to the ring version that began the
+        change.
 
-        Each maps to the ring version that began the change. From that version on, its writes need a majority
-        (`node.buckets.conversion_rules`).
+        From that version on, the bucket's writes need a majority (`node.buckets.conversion_rules`).
         """
         return {} if self.used_switching is msgspec.UNSET else self.used_switching
 
@@ -189,8 +189,7 @@ def quorums(metadata: ClusterMetadata) -> list[Quorum]:
 def voters(ring: StagedRing) -> tuple[int, ...]:
     """Return the members that vote on the successor of `ring`: those that serve reads and are not declared lost.
 
-    A joining node has no vote until reads move to the plan's new side. So if it fails before then, the others can still
-    abort the plan.
+    A joining node has no vote until it serves reads. So if it fails earlier, the others can still abort the join.
     """
     members = read_ring(ring).members
     living = sorted(member.number for member in members if member.number not in ring.stopped)

@@ -114,9 +114,9 @@ def bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
 
 
 def deciding_bits(properties: BucketProperties, side: Collection[str], regions: Sequence[str]) -> int:
-    """Return the bit set of the `regions` that decide a `conflicts=none` bucket on one side of a plan.
+    """Return the bit set of the regions whose replicas vote on the writes of a `conflicts=none` bucket.
 
-    `side` lists the regions of that side in order. If the bucket names none of them, the first one decides.
+    `side` lists the regions before or after a plan, in order. If the bucket names none of them, only the first votes.
     """
     if len(regions) == 1:
         return ALL
@@ -195,8 +195,8 @@ class RegionalLists:
         return found
 
     def copying(self, n: int, bits: int) -> list[str]:
-        """Return the regions that keep non-voting copies: those with at least `n` members that do not decide the
-        bucket."""
+        """Return the regions that keep non-voting copies of a `conflicts=none` bucket: all that do not vote on it and
+        have at least `n` members."""
         deciding = self.keeping(n, bits)
         return [region for region, size in self._sizes.items() if size >= n and region not in deciding]
 

@@ -169,10 +169,10 @@ class RingService:
         self.departure.on_ring()
 
     def _follow_members(self) -> None:
-        """Give the transport the new list of members. If a rotation dropped a secret, first disconnect all former
+        """Give the transport the new list of members. If a cluster secret was retired, first disconnect all former
         members.
 
-        A former member that has only the dropped secret then cannot reconnect, and so never receives the remaining one.
+        One that knows only the retired secret then cannot reconnect, and so never learns the new secret.
         """
         before, self._secrets = self._secrets, self._view.metadata.secrets
         if any(secret not in self._secrets for secret in before):

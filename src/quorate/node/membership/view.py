@@ -32,8 +32,8 @@ class NodeView(ClusterView):
         self.wrong_clock = ""
         """Describes how this node's clock differs from those of the other hosts. Empty if it agrees with them."""
         self.awaits_members = False
-        """True while the node waits for other hosts to connect before it serves. Its ring lists only one host, but may
-        come from a backup that predates the others (`current_ring`)."""
+        """True while this node does not serve because its ring, which lists only one host, may come from an old backup.
+        It waits to see whether other hosts connect (`current_ring`)."""
         self.region: str | None = None
         """This node's region. None until it becomes a member; until then it uses the first region."""
         self.drained_version = 0
@@ -44,8 +44,7 @@ class NodeView(ClusterView):
         self.left_none_version = 0
         """The latest ring version in which this node saw a bucket change from `conflicts=none` to another mode."""
         self.serving_version = 0
-        """The ring version at which this node last started to serve. It may not have seen the versions before that
-        one."""
+        """The ring version at which this node last started to serve. It may have missed earlier versions."""
         self.moved_version = 0
         """The latest ring version in which this node saw keys move to other replicas."""
         self._sides: list[Side] = []
@@ -215,15 +214,15 @@ def place(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -
     read_regions = {regions.get(number) for number in joint.read_replicas}
     placement.spans_regions = len(read_regions) > 1
     placement.hands_over = joint.changing and len({regions.get(number) for number in joint.write_replicas}) > 1
-    # Coordinate as a fallback only if reads go to this region. While a partition is still moving here, no local node
-    # has the versions that a write must replace.
+    # Coordinate as a fallback only if this region has replicas that serve reads. Until then, no node here has the
+    # versions that a write must replace.
     placement.may_act_as_fallback &= own in read_regions
     placement.neighbours = tuple([number for number in placement.other_write_replicas if regions[number] == own])
     if self_number in joint.copies:
         _place_copy(placement, joint, self_number)
     elif placement.stores:
-        # Run anti-entropy with only one replica in each other region. The other local replicas pick theirs by position
-        # too.
+        # Run anti-entropy with one replica in each other region. Choose it by this node's position among the local
+        # replicas, to spread the load.
         index = joint.write_replicas.index(self_number)
         far = [replicas[index % len(replicas)] for replicas in joint.far]
         given_up = [number for replicas in joint.given_up for number in replicas if number != self_number]

@@ -1,10 +1,10 @@
-"""*Adoption*: a write that replaces a key's whole value with a tree of pages that was built beforehand.
+"""*Adoption*: a write that replaces a key's whole value with a large collection, built beforehand as a tree of pages.
 
-The tree's elements need a dot before the write has a coordinator. So the *builder* has its own actor, gives all
-elements the same dot, and the write adds that dot to the key's clock. A builder reuses an actor only if the key's clock
-covers its last write, so all of a builder's elements in a record have the counter in the record's clock.
+The tree's elements need a dot (actor, counter) before the write has a coordinator. So the *builder* of the tree has its
+own actor, and gives all elements one dot, which the write adds to the key's clock. A builder reuses an actor only if
+the key's clock covers its last write. So a record never holds two different dots of one builder.
 
-A transaction's intent must not hold an adoption, because nothing would keep or replicate its pages.
+A transaction must not contain an adoption, because nothing would keep or replicate its pages before the commit.
 """
 
 from __future__ import annotations
@@ -110,7 +110,8 @@ class Builder(Protocol):
         ...
 
     def discard(self, key: bytes, refused: Adoption) -> None:
-        """Let the next tree reuse the dot of a refused one, because a new actor would lengthen the key's clock."""
+        """Let the next tree reuse the dot of a tree whose write was refused. A new actor would lengthen the key's
+        clock."""
         ...
 
     def keep(self, pages: PageSet) -> None:

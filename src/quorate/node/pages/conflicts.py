@@ -1,9 +1,10 @@
-"""Computes a replica's reply when it stores a put that should replace everything, but still holds a paged collection.
+"""Computes a replica's conflict reply to a put that should have replaced a large collection, but had not seen it.
 
-The coordinator then sends a second round (`node.plain.second_round`), for which it needs the collection's counter
-shards (`node.crdt.sums`), or the first write of each actor. Finding either takes a pass over the collection. Only the
-reply waits for that pass. A replica with many shards replies with the roots of its trees instead, and the coordinator
-keeps those trees as a record of the increments that the put has reset (`reset_trees`).
+The coordinator then sends a follow-up write that removes the collection (`node.plain.second_round`). For that it needs
+each actor's increments (*counter shards*, `node.crdt.sums`), or each actor's first write. Finding either takes a pass
+over the collection's trees of pages, which delays only the reply. If there are too many shards to list, the replica
+sends the roots of those trees instead. The coordinator keeps the trees to record which increments the put has reset
+(`reset_trees`).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _decode_assigned: Final = msgspec.msgpack.Decoder(list[list[tuple[int, int, int,
 
 @dataclass(frozen=True)
 class PagedConflict:
-    """A reply to a put that can be completed only by a pass over the trees of `merged`."""
+    """A conflict reply that is unfinished, because it needs a pass over the pages of the record `merged`."""
 
     key: bytes
     merged: Record
@@ -51,7 +52,7 @@ def conflict_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> To
 
 
 def told_by_trees(conflict: PagedConflict) -> Told | None:
-    """A reply that names whole trees, if they have too many counter shards to list. If None, use `telling`."""
+    """A reply with the collection's tree roots, if it has too many counter shards to list. If None, use `telling`."""
     trees = [with_order(top, tree.EMPTY) for top in trees_of(conflict.merged) if sums_in([top])]
     if conflict.keeps_elements or sums_in(trees) <= reset_trees.inline_resets_max(paged_in(trees[0]).fanout):
         return None
@@ -59,14 +60,16 @@ def told_by_trees(conflict: PagedConflict) -> Told | None:
 
 
 def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
-    """A record whose merge removes the members that replicas have reported. It keeps `copies` as reset trees."""
+    """A record that, when merged, removes the members that replicas have reported in `told`. It keeps the trees of
+    `copies`, to record which increments were reset (`reset_trees`)."""
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
     return Record(clock, [], reset_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
 
 
 def _may_have_sums(rows: Rows) -> bool:
-    """False if a leaf has no counter shards. Decoding it as one array is much faster than building its elements."""
+    """False if this leaf page has no counter shards. It decodes all rows in one call, which is much faster than
+    building their elements."""
     try:
         _decode_assigned(b"".join([b"\xdd", len(rows).to_bytes(4, "big"), *[row[1] for row in rows]]))
     except msgspec.DecodeError:

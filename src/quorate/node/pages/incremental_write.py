@@ -1,4 +1,4 @@
-"""An *incremental write* changes so many members that its result is computed in advance, in steps (`long_writes`)."""
+"""An *incremental write* changes very many members of a collection, so it is precomputed in steps (`long_writes`)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class IncrementalWrite:
             return base is record
         if (base.clock, base.elements) != (record.clock, record.elements):
             return False
-        # Each attempt to write an expired register first makes a tombstone with a new time, so ignore tombstones.
+        # Ignore differing tombstones: under `conflicts=none`, each attempt to write an expired key makes a new one.
         is_deleted = self._linear and all(one.kind == TOMBSTONE for one in (*base.siblings, *record.siblings))
         return is_deleted or base.siblings == record.siblings
 

@@ -27,7 +27,7 @@ from quorate.node.pages.page_set import ID_BYTES, PageSet, Row
 from quorate.storage.element_types import Element, Elements, Expiry, Paged, ResetTree, UnpagedValue
 
 ELEMENT_BYTES: Final = 40
-"""The size that an element counts for, in addition to its name and value. It is part of the stored format."""
+"""The overhead added to each element's name and value when sizes are summed. Sizes are stored, so do not change it."""
 SCORE_BYTES: Final = 8
 _NEVER_PAGED: Final = (COUNTER, HYPERLOGLOG)
 _SIGN: Final = 1 << 63
@@ -54,7 +54,8 @@ def is_paged(record: Record | None) -> bool:
 
 
 def are_paged(elements: Elements) -> bool:
-    """True if `elements` refer to trees. One element decides, because a record pages all its types or none."""
+    """True if `elements` refer to trees. Checking one is enough: a record has either all its collections in pages, or
+    none."""
     for element in reversed(elements):
         if element.name[:1] not in _NEVER_PAGED and element.name != EXPIRY:
             value_type = type(element.value)
@@ -63,7 +64,7 @@ def are_paged(elements: Elements) -> bool:
 
 
 def _trees_of(elements: Elements) -> list[Paged]:
-    """The trees that `elements` refer to: first the reset trees, then those of members."""
+    """The trees that `elements` refer to: first those of removed counters, then those of members."""
     found: list[Paged] = []
     for element in elements if are_paged(elements) else ():
         value = element.value
@@ -117,12 +118,12 @@ def fanout_of(record: Record) -> int:
 
 
 def paged_bytes(record: Record | None) -> int:
-    """The size of all elements that `record` has in pages, including its reset trees."""
+    """The size of all elements that `record` has in pages, including removed counters."""
     return 0 if record is None else sum([paged.size_bytes for paged in _trees_of(record.elements)])
 
 
 def member_bytes(record: Record) -> int:
-    """The size of the members that `record` has in pages, without its reset trees."""
+    """The size of the members that `record` has in pages, excluding removed counters."""
     elements = record.elements if is_paged(record) else ()
     return sum([element.value.size_bytes for element in elements if isinstance(element.value, Paged)])
 
@@ -163,7 +164,8 @@ def elements_since(pages: PageSet, top: Element, time: int = 0) -> Elements:
 
 
 def changed(pages: PageSet, top: Element | None, before: Named, after: Named, fanout: int) -> Element | None:
-    """The top of the tree in which the elements `before` are replaced by those `after`, or None if it is empty.
+    """Replace the elements `before` with `after` in the tree of `top`. Returns the new top, or None if the tree is
+    empty.
 
     All elements must be of one type. `fanout` applies only if `top` is None.
     """
@@ -221,7 +223,7 @@ def joined(others: Iterable[Element], more: Iterable[Element | None]) -> Element
 
 
 def unpaged(pages: PageSet, record: Record) -> Record:
-    """`record` with all its elements inline, and without reset trees. This reads every page."""
+    """`record` with all its elements inline, and without its trees of removed counters. This reads every page."""
     if not is_paged(record):
         return record
     others, trees = split(pages, record.elements, 0)
@@ -232,7 +234,7 @@ def unpaged(pages: PageSet, record: Record) -> Record:
 
 def order_key(score: float, member: bytes = b"") -> bytes:
     """The key of a row in the tree by score. Its bytes sort like (score, member)."""
-    bits = _BITS.unpack(score_of(score + 0.0))[0]  # Adding 0.0 turns -0.0 into 0.0, which it equals.
+    bits = _BITS.unpack(score_of(score + 0.0))[0]  # Adding 0.0 turns -0.0 into 0.0, so that both sort alike.
     return _BITS.pack(bits ^ _ALL_BITS if bits & _SIGN else bits | _SIGN) + member
 
 

@@ -1,4 +1,4 @@
-"""Edits many members of a tree in steps, between which the node serves other requests."""
+"""Changes many members of a large collection's tree of pages in steps, between which the node serves other requests."""
 
 from __future__ import annotations
 
@@ -37,13 +37,14 @@ def built_in_steps(pages: PageSet, elements: Elements, fanout: int) -> Divided[E
 class LongEdit:
     """One edit in progress. Every method may raise `PagesMissing`.
 
-    Changes arrive sorted by name. Their effects on a sorted set's tree by score are collected, and applied later in
-    that tree's order, so that each of its pages is rewritten about once.
+    A sorted set has two trees: one ordered by name, and one by score. Changes arrive in name order, so those for the
+    score tree are collected and sorted first. Each of its pages is then rewritten about once.
     """
 
     def __init__(self, pages: PageSet, top: Element | None, fanout: int) -> None:
         self.top = top
-        """The element that refers to the edited tree. A sorted set's tree by score lags until `settle` is called."""
+        """The element that refers to the edited tree. A sorted set's score tree is outdated until `settle` is
+        called."""
         self._pages = pages
         self._fanout = fanout
         self.backlog: dict[bytes, Row | None] = {}
@@ -53,7 +54,7 @@ class LongEdit:
         return [] if self.top is None else layout.roots_of((self.top,))
 
     def postponing(self, work: Callable[[], T]) -> T:
-        """Run `work`, and collect its edits of the tree by score in `backlog` instead of applying them."""
+        """Run `work`, but collect its edits of the score tree in `backlog` instead of applying them."""
         outer, self._pages.backlog = self._pages.backlog, self.backlog
         try:
             return work()
@@ -70,7 +71,7 @@ class LongEdit:
             yield from self.settle()
 
     def settle(self) -> Iterator[None]:
-        """Apply the collected edits to the tree by score. It yields between steps."""
+        """Apply the collected edits to the sorted set's score tree. It yields between steps."""
         backlog, runs = self.backlog, list[list[bytes]]()
         unsorted = iter(backlog)
         while run := sorted(islice(unsorted, _SORTED_PER_STEP)):

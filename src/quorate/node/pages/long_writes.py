@@ -46,10 +46,11 @@ _ACTIONS: Final = (ASSIGN, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
 _REMOVALS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)
 _SORTED_PER_STEP: Final = 4_096
 _RESETS_PER_CHUNK: Final = 2_048
-"""A step takes one more chunk of members per this many observed resets (`node.crdt.sums`), as it copies them all."""
+"""Each step copies all of a key's counter resets (`node.crdt.sums`). To amortise that, a step handles one more chunk of
+members for every this many resets."""
 
 Steps = Iterator[list[bytes]]
-"""Each step yields the roots of the trees that the next step needs."""
+"""Each step yields the root pages of the collection so far, which the next step needs."""
 
 
 def precomputing(
@@ -70,7 +71,8 @@ def precomputing(
         try:
             replies, written = order.postponing(partial(_written, pages, record, changes, incremental, rules, fanout))
         except CallerError as error:
-            # Earlier steps may have exposed a hidden value of another type. Then let the write run undivided.
+            # A `WrongType` after the first step may come from a value of another type that earlier steps have
+            # uncovered. In that case, run the write in one piece.
             incremental.outcomes = None if result is not None and isinstance(error, WrongType) else error
             return
         for place, outcome in zip(places, replies, strict=True):
@@ -88,7 +90,7 @@ def precomputing(
 def adapts(pages: PageSet, incremental: IncrementalWrite, record: Record | None, rules: Rules, fanout: int) -> bool:
     """Rebase a finished incremental write onto `record`, which has merged concurrent writes since.
 
-    Returns False if those have changed too much, have used its dot, or have replaced the collection that it continues.
+    Returns False if those writes have changed too much, have used the same dot, or have replaced the collection.
     """
     base, actor = incremental.base or Record({}, []), incremental.event[0]
     if record is None or incremental.outcomes is None or not descends(record.clock, base.clock):

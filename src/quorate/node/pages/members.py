@@ -1,6 +1,7 @@
-"""A collection as commands read it: by name and by position, whether it is paged or not.
+"""Reads the members of a collection by name or by position, whether it is stored in one record or in pages.
 
-Names include the byte of their type. After concurrent writes, one member may have several elements.
+Each name begins with a byte that gives the collection's type. An *element* is one version of a member, so after
+concurrent writes a member may have several.
 """
 
 from __future__ import annotations
@@ -112,7 +113,8 @@ class PagedMembers(Members):
 
     @property
     def shown(self) -> Paged:
-        """The trees as readers see them: without expired members and reset increments. Usually the stored ones."""
+        """The collection's page trees, without expired members and reset increments. Usually the same as the stored
+        trees."""
         if self._shown is None:
             pages, stored = self.pages, paged_in(self._top)
             top: Element | None = self._top

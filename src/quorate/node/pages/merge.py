@@ -34,7 +34,7 @@ class _Side(NamedTuple):
     clock: VersionVector
     trees: Trees
     new_resets: Elements = ()
-    """The trees of removed counters (`reset_trees`) that this side lacks, and gets from the other."""
+    """The trees that record counter resets (`reset_trees`), which this side lacks and gets from the other."""
 
     @property
     def roots(self) -> list[bytes]:
@@ -77,7 +77,8 @@ def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = 
 
 
 def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fanout: int) -> Record | None:
-    """Merge two successors of `base`, reading only what `record` has changed. None if that takes too many steps."""
+    """Merge `record` and `result`, which both descend from `base`. Reads only the pages that `record` has changed.
+    Returns None if that takes too many steps."""
     if not is_paged(record) and not is_paged(result):
         return sync(record, result)
     old, new = _head_and_sides(pages, base, result, fanout)[2]
@@ -92,7 +93,8 @@ def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fano
 
 
 def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Generator[list[bytes], None, Merge]:
-    """Merge two records, at least one of them paged, in steps. Each step yields the roots that the next one needs."""
+    """Merge two records, at least one of them paged, in steps. Each step yields the tree roots that are still in
+    use."""
     fanout = min([layout.fanout_of(side) for side in (left, right) if is_paged(side)])
     head, (left_elements, right_elements), sides = _head_and_sides(pages, left, right, fanout)
     mine, theirs = sides[0].trees, sides[1].trees
@@ -121,7 +123,8 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
 def _head_and_sides(
     pages: PageSet, left: Record, right: Record, fanout: int
 ) -> tuple[Record, tuple[Elements, Elements], tuple[_Side, _Side]]:
-    """The merged record without its members, each side's elements that are never paged, and each side's trees."""
+    """Return three things: the merge of the records without their paged members, each side's unpaged elements, and each
+    side's clock and trees."""
     (left_elements, mine), (right_elements, theirs) = [
         layout.split(pages, side.elements, fanout) for side in (left, right)
     ]
@@ -144,9 +147,9 @@ def _roots(several: Iterable[Trees]) -> list[bytes]:
 
 
 def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) -> Merge | None:
-    """Return `earlier`, ordered like `sides`, if its result still holds for unchanged members; otherwise None.
+    """Return `earlier` if the new merge can build on it, with its sides in the order of `sides`. Otherwise None.
 
-    It holds if neither side has since received writes that only the other had, and both lack the same reset trees.
+    It can if neither side has since received writes or counter resets that only the other side had.
     """
     if earlier is None or any(paged_in(top).fanout != fanout for top in earlier.trees.values()):
         return None
@@ -177,7 +180,7 @@ def _plan(
 ) -> tuple[Element | None, _Changes]:
     """The tree that the merge of one type starts from, and the changes to apply to it."""
     for one, rest in ((base, other), (other, base)):
-        # One side was deleted, was replaced or is new, so no page needs to be read.
+        # `one` has seen all of `rest`'s members, and `rest` none of `one`'s. So `one`'s tree is the result as it is.
         if _knows_all(one, rest, kind) and _knows_none(rest, one, kind):
             return one.trees.get(kind), iter(())
     if earlier is not None:
@@ -187,7 +190,7 @@ def _plan(
         ]
         return earlier.trees.get(kind), _merged_again(pages, kind, earlier.trees, roots, sides, fanout)
     for one, rest in ((base, other), (other, base)):
-        # The other side has removed this tree, so only what has changed in it since can survive.
+        # `rest` has deleted an earlier version of `one`'s tree. Only members that `one` has changed since can survive.
         removed = reset_trees.first_removed(one.new_resets, kind)
         if removed and one.members(kind) > 2 * rest.members(kind):
             roots = [(removed, one.root(kind)), (tree.EMPTY, rest.root(kind))]
@@ -207,7 +210,7 @@ def _knows_all(side: _Side, owner: _Side, kind: bytes) -> bool:
 
 
 def _knows_none(side: _Side, owner: _Side, kind: bytes) -> bool:
-    """True if `side` has seen no element of `owner`'s tree. A prebuilt tree has only one dot (`adoption`)."""
+    """True if `side` has seen no element of `owner`'s tree. All elements from a builder share one dot (`adoption`)."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
 
@@ -232,7 +235,8 @@ def _merged_again(
     sides: tuple[_Side, _Side],
     fanout: int,
 ) -> _Changes:
-    """The changes that bring `result` up to date. Only members in which a pair of `roots` differs can need any."""
+    """Yield the changes that update an earlier merge's `result`. Only members that differ between the two trees of a
+    pair in `roots` are merged again."""
     left, right = sides
     done: set[bytes] = set()
     for old, now in roots:

@@ -1,4 +1,4 @@
-"""The messages that move pages between nodes."""
+"""The messages that move pages between nodes. A large collection is stored outside its record, as a tree of pages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class PagesPush(PeerMessage, frozen=True, tag=70):
 
     key: StorageKey
     sources: Annotated[list[PageId], Meta(max_length=PAGES_PUSHED_MAX)]
-    """The roots of the existing trees that contain all other pages of the record."""
+    """The roots of older trees, which contain the record's remaining pages."""
     pages: Annotated[list[Body], Meta(max_length=PAGES_PUSHED_MAX)]
     entry: Annotated[bytes, Meta(max_length=PAGE_ENTRY_BYTES_MAX)] = b""
     """A log entry with patches for the new pages, sent instead of `pages` (`node.pages.page_log`)."""
@@ -46,7 +46,7 @@ class PagesOffer(PeerMessage, frozen=True, tag=73):
     key: StorageKey
     roots: PageIds
     holder: Annotated[int, Meta(ge=1)]
-    """Identifies the tree under construction. These roots replace those offered earlier with the same number."""
+    """A number for the tree under construction. `roots` replaces any earlier offer with the same number."""
 
     replies = (WriteReply,)
     checks_key = True

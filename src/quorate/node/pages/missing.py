@@ -1,4 +1,5 @@
-"""Errors after which an operation on pages can be repeated. Compiled modules cannot define exceptions."""
+"""Errors after which an operation on pages can be retried. They are here because compiled modules cannot define
+them."""
 
 from __future__ import annotations
 

@@ -113,13 +113,13 @@ class PageLog:
                 self.use(page)
 
     def use(self, page: bytes) -> None:
-        """Keep the tree below `page` when the sealed entries are removed."""
+        """Make sure that `page` and its descendants are stored before the entries that are now sealed are removed."""
         entry = self.pages.get(page)
         if entry is not None and entry.number < self.sealed:
             self.needed[page] = None
 
     def need(self, page: bytes) -> None:
-        """Keep the tree below `page` when any entries are removed, even those that are not sealed yet."""
+        """Like `use`, but also if the entry of `page` is not sealed yet."""
         if page in self.pages:
             self.needed[page] = None
 
@@ -137,7 +137,7 @@ class PageLog:
             if encoded is not None:
                 break
             earlier = self.pages.get(base)
-            # The base is a stored page, even if a later entry has logged it again.
+            # If no earlier entry has the base, read it from storage.
             if earlier is None or earlier.number >= entry.number:
                 encoded = stored(base)
                 break

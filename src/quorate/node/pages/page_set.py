@@ -1,4 +1,4 @@
-"""Pages, and the set of pages that one operation works with.
+"""Pages, the nodes of the tree that stores a large collection, and the set of pages that one operation works with.
 
 A page is an immutable list of rows, sorted by key. Its id is its level and a hash of its bytes. So the id is also a
 checksum, and a copy from any node or cache is as good as any other.
@@ -23,9 +23,10 @@ Rows = list[Row]
 Edit = tuple[int, int, bytes]
 """Replaces the bytes from a start to an end offset in an encoded page."""
 Selected = tuple[Element, Element | None]
-"""A tree and a filtered copy of it (`selections`), each as the element that refers to it. An empty copy is None."""
+"""A collection's tree and a filtered copy of it (None if empty). Each is given as the element that points to its
+root."""
 Selections = dict[tuple[bytes, Hashable], Selected]
-"""Finished filtered copies of trees, by the byte of the collection's type and the filter (`selections.Selection`)."""
+"""A cache of filtered trees, keyed by the collection's type and the filter (`selections.Selection`)."""
 
 PAGES: Final = b"\xff\xff\xff"
 ID_BYTES: Final = 16
@@ -57,7 +58,7 @@ class Made:
 
 
 def id_of(encoded: bytes) -> bytes:
-    """The id of an encoded page, whose second byte is its level. It does not fail on other bytes."""
+    """The id of an encoded page: its level and its hash. Never raises, even if the bytes are not a valid page."""
     return _BYTES[LEAF - (encoded[1] if len(encoded) > 1 else 0)] + xxh3_128_digest(encoded)[: ID_BYTES - 1]
 
 
@@ -172,7 +173,7 @@ class PageSet:
         self.misses = 0
         """How often this operation has had to fetch pages."""
         self.backlog: dict[bytes, Row | None] | None = None
-        """If set, collects the edits of a sorted set's tree by score, to be applied later (`long_edits`)."""
+        """If set, collects the edits of a sorted set's index by score, to be applied later (`long_edits`)."""
         self.incremental: IncrementalWrite | None = None
         """The precomputed result of the write that is about to run, if there is one."""
         self.requires_steps = False

@@ -1,9 +1,8 @@
-"""Writes to paged records (`layout`). The rules for elements (`node.crdt`) see no pages, only a *partial record*.
+"""Writes to a *paged* record, which keeps a large collection in a tree of pages (`layout`).
 
-A partial record is an ordinary record with the expiry, the observed resets (`node.crdt.sums`), and the elements that
-the write names. Two *stand-ins*, with the times of the oldest and the newest, represent all other elements of a type.
-So the rules can see the key's type and whether it is alive. What they do to the stand-ins is then done to the elements
-that these represent. `reset_trees` are left out, because the counters already reflect them.
+The code in `node.crdt` knows no pages, so it gets a *partial record*: the expiry, the counter resets (`node.crdt.sums`)
+other than `reset_trees`, and the elements that the write names. Two *stand-ins*, dummy elements with the oldest and the
+newest time, represent all others of a type. Whatever happens to the stand-ins is then done to those elements.
 """
 
 from __future__ import annotations
@@ -34,11 +33,12 @@ from quorate.storage.element_types import Element, Elements, Expiry, ObservedRes
 
 _name: Final = attrgetter("name")
 _SMALL: Final = 256
-"""The average size of elements above which a collection is paged for its size, even if it has few of them."""
+"""Bytes per element. Multiplied by the limit on unpaged elements, it gives the size above which a collection is
+paged."""
 
 
 def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterable[Change] | None = None) -> Record:
-    """`record`, paged if it has grown large and `fanout` is not 0. `changes`, if given, are all that is new in it."""
+    """Return `record`, paged if it has grown large and `fanout` is not 0. `changes` are the write that produced it."""
     if not fanout or len(record.elements) < 3 or is_paged(record):
         return record
     elements_max = fanout * fanout // 8  # 128 at the default fanout.
@@ -59,7 +59,8 @@ def _is_large(change: Change) -> bool:
 
 
 def refuse_oversized_pages(pages: PageSet, known: int) -> None:
-    """Raise `CallerError` if a page made after the first `known` is too large to send. Only crafted names do that."""
+    """Raise `CallerError` if a page in `pages.made`, from index `known` on, is too large to send. It takes crafted
+    names."""
     count = len(pages.made) - known
     for made in islice(reversed(pages.made.values()), count) if known else pages.made.values():
         if len(made.encoded) > PAGE_BYTES_MAX:
@@ -191,7 +192,8 @@ class PartialRecord:
         return {observed.name for observed in resets}
 
     def _piled_up(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
-        """More expired members, older than `before`. During a network partition, a write limits how many stay."""
+        """Expired members older than `before`, so that a write can limit how many pile up during a network
+        partition."""
         found: list[bytes] = []
         for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_be_below):
             found += [row[0] for row in rows if row[3] < before and row[0] not in names]
@@ -233,7 +235,8 @@ class PartialRecord:
         return tuple(elements)
 
     def whole(self, write: ElementWrite, built_on: Record) -> Record:
-        """The full record after `write` has changed the partial `built_on`. Raises `PagesMissing`, `CallerError`."""
+        """Apply the result of `write` on the partial record `built_on` to the full one. Raises `PagesMissing`,
+        `CallerError`."""
         pages, known = self._pages, len(self._pages.made)
         resets = self.reset_trees_after(write.event, built_on) if write.changed else self._reset_trees
         partial_record = write.result()
@@ -253,7 +256,7 @@ class PartialRecord:
                 selection = self._staying(built_on, write.event)
                 top = selected(pages, top, selection)
                 if kind == SORTED_SET and pages.backlog is not None:
-                    pages.backlog.clear()  # A filtered tree (`selections`) already has a complete tree by score.
+                    pages.backlog.clear()  # `selected` has already rebuilt the index by score.
                 before = layout.by_name([element for group in before.values() for element in selection.of(group)])
             trees.append(layout.changed(pages, top, before, after, self._fanout))
         others, resets = self._with_fewer_resets(partial_record, resets, write.event)
@@ -286,7 +289,8 @@ class PartialRecord:
         return Record(partial_record.clock, partial_record.siblings, (elements[0], changed))
 
     def reset_trees_after(self, event: ElementEvent, built_on: Record) -> Elements:
-        """The `reset_trees` after `event`. Call it before `event.result`, as it adds resets. Raises `CallerError`."""
+        """The record's `reset_trees` after `event`. Adds to `event`, so call it before `event.result`. Raises
+        `CallerError`."""
         if not event.merges:
             return ()
         event.new_resets += self._floor
@@ -304,7 +308,7 @@ class PartialRecord:
     def _with_fewer_resets(
         self, partial_record: Record, trees: Elements, event: ElementEvent
     ) -> tuple[list[Element], Elements]:
-        """The elements that are never paged, and the reset trees, into which surplus observed resets are moved."""
+        """Move surplus counter resets into the reset `trees`. Returns the remaining unpaged elements, and the trees."""
         others = [element for element in partial_record.elements if not can_be_paged(element.name)]
         resets, dot = reset_elements(partial_record.elements), (event.actor, event.counter)
         if not resets or len(resets) <= reset_trees.inline_resets_max(self._fanout):
@@ -346,7 +350,7 @@ class RecordWrite:
         fanout: int,
         size_bytes: int = -1,
     ) -> None:
-        """`event` is the write's actor, HLC time and Unix time in ms. With `fanout` 0, an unpaged record stays so.
+        """`event` is the write's actor, HLC time and Unix time in ms. With `fanout` 0, no record becomes paged.
 
         Raises `PagesMissing`, `CallerError`.
         """
@@ -359,7 +363,7 @@ class RecordWrite:
             if self._adoption.top is not None:
                 time = max(time, self._adoption.top.time + 1)
             elif self._adoption.seen is not None and _may_be_prolonged(record, now_ms, rules):
-                raise CallerError(adoption.HAS_CHANGED)  # A move then removes only the members it has read.
+                raise CallerError(adoption.HAS_CHANGED)  # RENAME then falls back to removing only the members it read.
         self._precomputed: Record | None = None
         incremental = pages.incremental
         if incremental is not None and incremental.fits(record, changes, actor, rules.linear):

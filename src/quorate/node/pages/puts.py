@@ -1,8 +1,8 @@
 """Puts and deletes of a whole value, on a key that holds a paged collection (`layout`) in an always-writable bucket.
 
-Usually they replace all members, and read no page. But a context may cover only some members, and a put must record the
-totals of the counter shards that it removes (`node.crdt.sums`). Both need a filtered tree (`selections`). The put then
-runs on a *partial record*: those shards, and a few *stand-ins*, dummy elements for the members that stay.
+Usually they replace all members, and read no page. Pages are read (`selections`) if the context covers only some
+members, or if the put removes counter shards, whose totals it must record (`node.crdt.sums`). The put then runs on a
+small *partial record*. It holds those shards, and a few *stand-ins*: dummy elements for the members that stay.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ def sums_in(trees: Iterable[Element]) -> int:
 
 
 def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
-    """True if `record` shows that an earlier attempt has applied `request`. The put then removes nothing."""
+    """True if an earlier attempt has already applied `request` to `record`, so that this attempt must remove
+    nothing."""
     if not request.operation:
         return False
     done, replaces_all = has_operation(record, request.operation), request.context is None or last_write_wins
@@ -51,7 +52,8 @@ def replaced_by(record: Record, context: Context | None, last_write_wins: bool) 
 
 
 def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int = 0) -> list[Element]:
-    """The trees of the members that a put leaves: those that `replaced` does not cover, or that are older than `since`.
+    """The page trees of the members that survive a put: those that the clock `replaced` does not cover, or that are
+    older than `since`.
 
     Raises `LongSelection`, `PagesMissing`.
     """
@@ -82,14 +84,16 @@ def without_older(pages: PageSet, record: Record, since: int) -> Record:
 
 
 def as_reset_tree(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
-    """The trees to keep as `reset_trees` if `actor` removes all members except those in the trees `kept`."""
+    """The trees that must stay as a record of the removed counter shards (`reset_trees`), if `actor` removes all
+    members except those in `kept`."""
     held, left = reset_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
     removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
     return [top for top, count in removed if reset_trees.becomes_reset_tree(top, count, held, record.elements)]
 
 
 def resets_after(record: Record, partial_record: Record, trees: list[Element], replaced: VersionVector) -> Elements:
-    """The `reset_trees`, plus `trees`, after a put has turned `record` into `partial_record`. Raises `CallerError`."""
+    """The reset trees (`reset_trees`) after a put has turned `record` into `partial_record`: the existing ones, and one
+    for each of `trees`. Raises `CallerError`."""
     seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
     events = [one for one in partial_record.siblings if not covers(record.clock, *one.dot)]
     time = max(context_of(record).time, context_of(partial_record).time)
@@ -100,7 +104,7 @@ def resets_after(record: Record, partial_record: Record, trees: list[Element], r
 def removed_sums(
     pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Element]
 ) -> list[Element]:
-    """The counter shards, outside the trees `beside`, that need observed resets if `actor` removes them.
+    """The counter shards whose totals `actor` must record when it removes them. Skips the trees in `beside`.
 
     Raises `LongSelection`, `PagesMissing`, `CallerError`.
     """
@@ -118,10 +122,8 @@ def removed_sums(
 
 
 def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
-    """A sample of the elements for `node.crdt.sums.lacks_totals`. Raises `LongSelection`, `PagesMissing`.
-
-    It shows whether the collection is large, and whether more counters have grown than `context` has totals for.
-    """
+    """Enough of the collection's elements for `node.crdt.sums.lacks_totals` to check whether `context` has the totals
+    of all counters that have grown since it was read. Raises `LongSelection`, `PagesMissing`."""
     firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
     grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
     for top in kept:
@@ -134,7 +136,8 @@ def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Con
 def for_resets(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
-    """The members in `kept` that the observed resets `more` name, or that resets which the put may drop name."""
+    """The members in the trees `kept` that a counter reset refers to. The resets are those in `more`, plus the record's
+    own if the put may drop some of them."""
     resets = (
         [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
     )
@@ -146,14 +149,15 @@ def for_resets(
 
 
 def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
-    """For each actor in `trees`, stand-ins with the earliest dots that its elements can have beyond `seen`.
+    """Stand-ins for the members in `trees`: for each of their writers, one with the first dot that `seen` does not
+    cover.
 
-    They keep the put's new context from covering any real element, though it may then omit some removed ones.
+    They keep the context that the put returns from covering members that its client has not seen.
     """
     elements = []
     for top in trees:
         for actor, _, _ in paged_in(top).writers:
-            # The new context may cover a sibling, so also add a stand-in with the dot that follows it.
+            # The returned context may cover this actor's siblings, so add a stand-in after each of them too.
             known = [seen.get(actor, 0), *[one.counter for one in record.siblings if one.actor == actor]]
             counters = [end_of_block(counter) + 1 for counter in known]
             elements += [Element(top.name, actor, one, top.time) for one in counters if one <= record.clock[actor]]
@@ -167,12 +171,13 @@ def partial_record_of(record: Record, members: Iterable[Element]) -> Record:
 
 
 def unread(record: Record, seen: VersionVector) -> Record:
-    """The partial record from which a put that removes no member computes its context. This reads no page."""
+    """`record` with stand-ins for all its members, for a put that removes none of them. This reads no page."""
     return partial_record_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
 
 
 def whole(pages: PageSet, partial_record: Record, trees: list[Element], resets: Elements) -> Record:
-    """`partial_record` with `trees` in place of its members, and the reset trees `resets`. Raises `PagesMissing`."""
+    """Turn `partial_record` into a full record, with the members in `trees` and the reset trees `resets`. Raises
+    `PagesMissing`."""
     record = with_members(partial_record, (*resets, *trees))
     is_small = trees and not resets and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.ELEMENT_BYTES
     return layout.unpaged(pages, record) if is_small else record

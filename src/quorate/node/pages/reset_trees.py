@@ -1,20 +1,19 @@
-"""*Reset trees* replace observed resets that are too many to store in the record.
+"""Lets DEL or an overwrite reset all counters of a large collection, without storing one reset for each.
 
-A *counter shard* holds one actor's increments of a member, and an *observed reset* records how much of it a DEL or
-overwrite saw (`node.crdt.sums`). A *checkpoint* does that for a new TTL. Such a write has seen exactly the shards in
-the collection's tree, so it keeps that tree instead of one observed reset per shard. A write that removes single
-members adds their shards to a tree of its actor. A record with reset trees is paged, however small it is.
+A *counter shard* holds one actor's increments of a member. An *observed reset* records how much of a shard a DEL or
+overwrite saw (`node.crdt.sums`), and a *checkpoint* records the same for a new TTL. The collection's old tree of pages
+already says what the write saw, so the write keeps it as a *reset tree*. A write that removes single members adds their
+shards to a reset tree of its own actor.
 
-Only merges read these trees. If one copy lacks a tree, its shards that the other copy has not seen get their resets
-from that tree (`node.crdt.shard_resets`). So in every record, all shards reflect all of its trees.
+Only merges read these trees: they apply them to shards that were incremented concurrently (`node.crdt.shard_resets`).
+So in every record, all shards reflect all of its reset trees.
 
 A tree of checkpoints merges like any element, and the next one replaces it unless the key has expired. A tree of resets
-must survive a put that covers its dot, because no context can carry it. So a merge drops it only if its actor has
-extended it, or it is older than the *floor*: the time of the newest tree that a write has dropped, stored as an
-observed reset of no shard. Tombstone collection needs no floor, because it proves that the trees are unused.
+must outlive later puts. So a merge drops it only for a newer version of itself, or if it is no newer than the *floor*:
+the time of the newest tree that any write has dropped.
 
 Rejected: readers look up the resets (ranks and scores would need a pass over the collection); a merge adds them to the
-record (a partition can continue any number of shards); a reset in each member's row (DEL would rewrite every page).
+record (there can be any number); a reset in each member's row (DEL would rewrite every page).
 """
 
 from __future__ import annotations
@@ -86,7 +85,8 @@ def without_trees(elements: Elements) -> Elements:
 
 
 def becomes_reset_tree(top: Element, count: int, held: Elements, elements: Elements) -> bool:
-    """True if a write that needs `count` observed resets for the tree `top` keeps that tree instead.
+    """True if a write should keep the collection's tree `top` as a reset tree, instead of storing `count` observed
+    resets.
 
     `held` are the record's reset trees, and `elements` all its elements.
     """
@@ -107,13 +107,14 @@ def as_reset_tree(top: Element, seen: VersionVector, dot: Dot, time: int, reset:
 
 
 def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Elements:
-    """The reset trees by which the put `dot` resets all shards in other nodes' `copies`."""
+    """Build reset trees for the put `dot`, so that it also resets the counters in other nodes' `copies` of the
+    record."""
     found: dict[bytes, Element] = {}
     for copy in copies:
         for top in copy.elements:
             paged = paged_in(top)
             seen = {actor: copy.clock.get(actor, 0) for actor, _, _ in paged.writers}
-            # One put may get several trees of a type, so a hash names them instead of its counter.
+            # One put can need several trees of the same type, so name each by a hash of its content.
             name = _name(top.name, _RESETS, xxh3_64_intdigest(paged.root + repr(seen).encode()))
             found[name] = replace(as_reset_tree(top, seen, dot, time, True), name=name)
     return _ordered(found.values())
@@ -122,7 +123,7 @@ def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Elements:
 def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
     """The reset trees `held` plus the `new` ones. Raises `CallerError` for too many.
 
-    New trees have seen the whole collection, so they replace its checkpoints from the HLC time `since` on.
+    A new tree replaces the checkpoint trees of its type that were written at or after the HLC time `since`.
     """
     new = list(new)
     replaced = [_name(_kind(element), _CHECKPOINTS, 0) for element in new]
@@ -134,7 +135,8 @@ def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
 def with_removals(
     pages: PageSet, held: Elements, resets: list[ObservedReset], dot: Dot, time: int, fanout: int
 ) -> Elements:
-    """The reset trees `held`, with `resets`, all of one type, added to a tree of the actor in `dot`."""
+    """Return the reset trees `held`, with `resets` added to one that belongs to the actor of `dot`. All `resets` must
+    be of the same collection type."""
     kind = resets[0].name[:1]
     own = [
         element for element in held if element.actor == dot[0] and element.name.startswith(_PREFIX + kind + _REMOVALS)
@@ -162,9 +164,10 @@ def with_removals(
 
 
 def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[Elements, list[ObservedReset]]:
-    """The reset trees that a write keeps, and the new floor if it drops any.
+    """Drop old reset trees. Returns the remaining ones, and a marker with the time of the newest one dropped, if any.
 
-    `in_touch_ms` is how long all replicas have been reachable. With None, one may be cut off and continue any shard.
+    `in_touch_ms` is how long all replicas have been reachable. If it is None, one may be cut off, so nothing is
+    dropped.
     """
     if in_touch_ms is None:
         return held, []
@@ -180,7 +183,7 @@ def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[E
         count, size_bytes, floor = count - 1, size_bytes - _tree_in(element).tree.size_bytes, element.time
     if not floor:
         return held, []
-    # Store the floor as a checkpoint that never expires, so that readers ignore it.
+    # Encode that time (the floor) as a checkpoint that never takes effect, so that readers ignore it.
     return tuple([element for element in held if element.time > floor]), [
         ObservedReset(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)
     ]
@@ -189,8 +192,8 @@ def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[E
 def collected(elements: Elements, horizon_ms: int) -> Elements:
     """`elements` without the unneeded reset trees from before `horizon_ms`. The same object if none is dropped.
 
-    All copies of the key must be equal. Then none holds a shard that a reset has removed, so none can continue it, and
-    a tree that returns from a lagging replica has no effect. Checkpoints stay with their collection.
+    Call this only if all replicas hold the same record: then none can still increment a shard that was reset.
+    Checkpoint trees stay as long as their collection exists.
     """
     if not layout.are_paged(elements):
         return elements
@@ -247,7 +250,7 @@ def paired_roots(before: Elements, now: Elements) -> list[tuple[bytes, bytes, by
 
 
 def first_removed(trees: Elements, kind: bytes) -> bytes:
-    """The root of the oldest collection of this type that a reset has kept, or b"" if there is none."""
+    """The root of the oldest tree that was kept when a whole collection of this type was reset, or b""."""
     resets = [element for element in trees if element.name.startswith(_PREFIX + kind + _RESETS)]
     return _tree_in(min(resets, key=lambda element: element.time)).tree.root if resets else b""
 

@@ -36,15 +36,16 @@ class Selection(NamedTuple):
     since: int = 0
     before: int = _NEVER
     sums_beside: Actor = 0
-    """If set, select the members with a counter shard of any actor but this one. No tree by score is built."""
+    """If set, select the members with a counter shard of any actor but this one. The result has no index by score."""
     seen: tuple[Dot, ...] | None = None
-    """If set, select the elements that this clock does not cover; with `sums_beside`, the shards that it covers."""
+    """A version vector. If set, select the elements that it does not cover, or with `sums_beside`, the shards that it
+    covers."""
     grown: bool = False
-    """With `seen`: select only shards that may have begun within that clock and grown since. No tree by score."""
+    """If true, select only counter shards that may have been incremented both before and after `seen`."""
     gap: tuple[int, int] = (0, 0)
     """Leave out the elements in this range of HLC times."""
     unread_before: int = 0
-    """With `seen` alone: also select the elements from before this HLC time."""
+    """With `seen` but no `sums_beside`: also select all elements older than this HLC time."""
 
     def may_be_below(self, row: Row) -> bool:
         return row[4] >= self.since and row[3] < self.before and not (self.gap[0] <= row[3] and row[4] < self.gap[1])
@@ -87,7 +88,7 @@ class LongSelection(PagesMissing):
 
 
 def selected(pages: PageSet, top: Element, selection: Selection) -> Element | None:
-    """The top of the selection from `top`, or None if it is empty. Raises `LongSelection`, `PagesMissing`."""
+    """Filter the tree `top` by `selection`. Returns None if nothing is left. Raises `LongSelection`, `PagesMissing`."""
     earlier = (pages.selections or {}).get((top.name, selection))
     if earlier is not None and earlier[0] == top:
         return earlier[1]
@@ -104,8 +105,8 @@ def selected(pages: PageSet, top: Element, selection: Selection) -> Element | No
 
 
 def of_foreign_sums(top: Element, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
-    """Select the counter shards of all actors but `actor`. Actors without shards share one filter, so that a retry
-    under a new actor can reuse the cached result."""
+    """Select the counter shards of all actors but `actor`. The `Selection` is the same for every actor that has no
+    shards, so a retry under a new actor can reuse the cached result."""
     has_sums = any(sums and other == actor for other, _, sums in paged_in(top).writers)
     return Selection(sums_beside=actor if has_sums else ACTOR_MAX, seen=seen)
 
@@ -130,7 +131,8 @@ def _is_short(pages: PageSet, top: Element, selection: Selection, earlier: Selec
 def selecting(
     pages: PageSet, top: Element, selection: Selection, source: Element | None, edit: LongEdit
 ) -> Generator[PagesMissing | None, None, None]:
-    """Update `edit`, the selection from the older tree `source` (None: empty), in steps, to match the tree `top`.
+    """Filter the tree `top` into `edit`, in steps. If `source` is given, `edit` starts as the result for that older
+    tree.
 
     A step that lacks pages yields the error, and is then repeated.
     """

@@ -23,7 +23,8 @@ EMPTY: Final = b""
 _LEAF_BYTES: Final = 8_192
 """Large rows end a leaf sooner, so that it rarely exceeds this size. It is part of the stored format."""
 _FEW_EDITS: Final = 2
-"""Up to this many edits try the fast path. Changing a score takes two edits in a sorted set's tree by score."""
+"""With at most this many edits, `_edited_in_leaf` is tried first. It is 2 because changing a member's score in a sorted
+set removes one row and adds another."""
 _oldest: Final = itemgetter(3)
 _newest: Final = itemgetter(4)
 

@@ -166,8 +166,8 @@ class Incarnations:
         """Maps each member that has sent a greeting to True if that member knows of no later incarnation of this
         store."""
         self._votes_attested = not node.view.other_numbers
-        """True if the previous check found that enough members know of no later incarnation. Voting needs two such
-        checks."""
+        """True if the previous check found no sign that this store was restored. Voting needs two such checks in a
+        row."""
         self._recent = stored.recent
         self._save()
 
@@ -253,7 +253,7 @@ class Incarnations:
     # --- inside ---
 
     def _serve(self) -> None:
-        """Start serving if a restore of this store is merely suspected. After a proven one, `voter_recovery` decides
+        """Start serving, unless this store is known to have been restored. In that case `voter_recovery` decides
         when."""
         if self._rings.doubted:
             self._view.start_serving()
@@ -296,8 +296,7 @@ class Incarnations:
     def _set_back(self, member: int, met: list[int]) -> None:
         """Handle proof that this store was restored from an older copy.
 
-        `met` lists the incarnations of this store that `member` remembers, and the store has forgotten some of that
-        history.
+        `met` lists the incarnations of this store that `member` remembers.
         """
         self._ports.count("former_incarnations_found")
         log.warning(

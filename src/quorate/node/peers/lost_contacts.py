@@ -20,8 +20,8 @@ class Loss(NamedTuple):
     last_ms: int
     """The loss happened between the Unix times `first_ms` and `last_ms`."""
     awaits_hints: bool
-    """True if hints from the time without contact may still arrive. Hints are delivered faster than they were written,
-    so this ends once the member has been back for as long as it was away."""
+    """True if hints from the time without contact may still arrive. They are assumed to be delivered once the member
+    has been back for as long as it was away."""
 
 
 class _Entry(NamedTuple):

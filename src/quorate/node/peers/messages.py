@@ -30,8 +30,8 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     empty: bool
     """True if the store holds no record and no hint."""
     stamps: Annotated[dict[Partition, tuple[Hash, Hash]], Meta(max_length=SLOTS)] = {}
-    """For each partition, two numbers that identify garbage collections of tombstones: the last one that this store
-    agreed to, and the last one that it knows of. They reveal a store that missed one (`node.tombstones.stamps`)."""
+    """For each partition, the ids of two tombstone collections: the last that this store agreed to, and the last that
+    it knows of. Peers compare them to detect a store that missed a collection (`node.tombstones.stamps`)."""
     keeps_hints_for: Numbers = []
     """The members for which the node holds hints."""
     ring_version: Count = 0

@@ -46,8 +46,8 @@ class Newcomers:
     """Filters the messages of peers that are not in this node's ring yet."""
 
     def __init__(self, node: NodeContext, introduce: Callable[[int], None]) -> None:
-        """`introduce(member)` starts the exchange of store descriptions (`introductions`) with a peer that has
-        joined."""
+        """`introduce(member)` makes this node and a newly admitted peer describe their stores to each other
+        (`introductions`)."""
         self._introduce = introduce
         self._ports = node.ports
         self._rings = node.rings

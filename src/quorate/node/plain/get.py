@@ -23,8 +23,8 @@ from quorate.storage.envelope import digest_of
 
 
 def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) -> GetResult:
-    """The get result for `record`. In a `conflicts=none` bucket (`serialised`), clients compare contexts, so those omit
-    `Context.shown`."""
+    """The result of a get of `record`. In a `conflicts=none` bucket (`serialised`), the context omits `Context.shown`,
+    because clients compare contexts for equality there."""
     return got(record, key_hash(key), now_ms, not serialised)
 
 
@@ -110,13 +110,14 @@ class ExtendedGet(GetOperation):
         return shown
 
     def _checks_retries(self, record: Record) -> bool:
-        """True if the reply must wait for the members to report whether a retry in `record` was replaced."""
+        """Ask other members, if needed, whether a retried put in `record` was overwritten. True while the reply must
+        wait."""
         late_attempts = self.node.late_attempts
         is_new = not self._is_checking and self._checked_digest != self.digest
         if is_new and late_attempts.must_ask(self.key, record):
             self._checked_digest, self._is_checking = self.digest, True
             question, left_ms = question_about(self.key, record), self._remaining_ms()
-            scheduler = self.node.ports.scheduler  # Ask later, or the result could arrive before this get waits.
+            scheduler = self.node.ports.scheduler  # Defer it, or it could finish before this get waits.
             scheduler.call_soon(lambda: run(late_attempts.ask(question, left_ms), self._on_retries_checked))
         return self._is_checking
 

@@ -63,7 +63,8 @@ class PlainPath(Path):
             super().coordinate_put(put)
 
     def _asks_others_first(self, put: PlainPut, request: PutRequest) -> bool:
-        """True if the put must wait for other nodes, which may hold an earlier attempt or data its context needs."""
+        """Ask other nodes first, if they may hold an earlier attempt at this put, or data that its context refers to.
+        Returns True if the put must wait."""
         node, repeated = self.node, request.repeated
         if (repeated or _may_lack_parts(request)) and repeats.needs_read(node, put.placement, put.key, request):
             then = partial(self._resume, put)
@@ -152,7 +153,7 @@ class PlainPath(Path):
 
 
 def _may_lack_parts(request: PutRequest) -> bool:
-    """True if the request's context may be incomplete, because the key has counters or many retries."""
+    """True if the context token may have been too small for all of the key's counter totals or retry ids."""
     context = request.context
     return context is not None and (bool(context.marks) or repeats.needs_version(context))
 

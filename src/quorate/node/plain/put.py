@@ -1,7 +1,7 @@
-"""The put of a full node. W acknowledgements are not always enough for its reply.
+"""Extends the paper's put, for the cases in which W acknowledgements are not enough to reply.
 
-Replicas may report *conflicts*: older versions that the put missed, and must replace in a `second_round`. It may also
-wait for other regions, or for the replicas that must store a removal (`node.tombstones.witnesses`).
+Replicas may report *conflicts*: older versions that the put missed, and must replace in a `second_round`. A put may
+also wait for other regions, or for the replicas that must store a removal (`node.tombstones.witnesses`).
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def witnesses_for(
 
 
 def lacks_replica(node: NodeContext, placement: Placement) -> Failure:
-    """The refusal of a removal that too few replicas would store."""
+    """The failure for a put that removes data, if too few of the key's replicas can be reached."""
     return node.load.put_failed(node.peers.failure("unavailable", NEEDS_REPLICA, list(placement.other_read_replicas)))
 
 
@@ -77,17 +77,19 @@ class ExtendedPut(PutOperation):
         self.node = node
         self.conflicts: list[Conflict] = []
         self.uncertain_copies = 0
-        """How many nodes with the record are bootstrapping, and may lack the versions that it has to replace."""
+        """How many nodes acknowledged the put while bootstrapping. They may lack versions that it has to replace."""
         self.witnesses: Witnesses | None = None
         self.element_coordinator = 0
-        """The replica that coordinates the collection this put replaces. The reply waits for it unless it is slow."""
+        """If the put replaces a collection, the replica that coordinates that collection's writes. The reply waits for
+        that replica unless it is slow."""
         self.push: PagesPush | None = None
         """The new pages of a large collection, which are sent with the record."""
         self._regions_awaited = len(record.placement.far) if record.bucket.every_region else 0
         self._regions_missed = 0
 
     def take_over(self, number: int, version: int, acknowledged: list[int]) -> None:
-        """Continue a batched put on its own. If it has its quorum, the batch has already replied."""
+        """Continue this put outside the batch that it began in. If it already has its quorum, the batch has replied for
+        it."""
         table = self.node.peers.requests
         table.close(self.id)
         self.id, self.version = number, version

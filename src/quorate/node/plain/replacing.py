@@ -60,7 +60,8 @@ class ReplacingPut(ExtendedPut):
         return ReplacingPut(self.node, record, plan, w, timeout_ms, self.result, self.reply)
 
     def _defers(self, member: int, message: Conflict) -> bool:
-        """Start fetching the reported collection. Count the reply now, or a fallback could replace this replica."""
+        """Start fetching the large collection that a replica has reported. Returns False, so that its reply counts
+        immediately: otherwise the put could time out on this replica and use a fallback."""
         copy = record_of_peer(message.held)
         if not copy.elements or not all(isinstance(element.value, Paged) for element in copy.elements):
             raise PeerError("a peer reported a conflict with a record that has more than trees")
@@ -96,7 +97,8 @@ class ReplacingPut(ExtendedPut):
 
 
 def joined(sent: Record, reports: list[Context]) -> Context:
-    """Merge the replicas' reports. Never truncate the put's own id from `ended`: it cancels the second round."""
+    """Merge the replicas' reports of missed versions. If any report lists this put's id in `ended`, the result does
+    too, even though that list is capped, because this cancels the second round."""
     reported, operation = reduce(join_contexts, reports), sent.siblings[0].operation
     if operation not in reported.ended and any(operation in report.ended for report in reports):
         return replace(reported, ended=(operation, *reported.ended))

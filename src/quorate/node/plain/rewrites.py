@@ -29,8 +29,8 @@ def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
 
 
 def converted(body: bytes, now_ms: int) -> bytes:
-    """Convert a put's record for the bucket's new `conflicts`, because the background scan may have passed this key.
-    Raises `Overloaded` if that would bring back expired elements, which only a merge of all replicas may drop."""
+    """Convert a put's record for the bucket's new `conflicts`; the background conversion may be past this key already.
+    Raises `Overloaded` if expired elements would reappear, because removing them needs the records of all replicas."""
     record = settled(decode_record(body), "siblings", now_ms)
     if revives_elements(record, now_ms):
         raise Overloaded(_WOULD_REVIVE, 1_000)

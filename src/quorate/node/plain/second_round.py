@@ -48,8 +48,8 @@ from quorate.storage.element_types import CONTEXT_MARKS_MAX
 def beside(own: Sibling, record: Record, last_write_wins: bool, elements_follow: bool) -> Context | None:
     """The context of the versions in `record` that the put `own` must still replace, even those with later timestamps.
 
-    None if there are none, or if a writer has seen and replaced the put. With `elements_follow`, the elements are newer
-    than `own`, and stay.
+    None if there are none, or if a writer has seen and replaced the put. `elements_follow` means that the record's
+    collection elements are newer than the put, and must stay.
     """
     others = [sibling for sibling in record.siblings if sibling.dot != own.dot]
     if not others and own in record.siblings and elements_follow:
@@ -99,7 +99,7 @@ def told(
     if others is None:
         return None
     if has_names(merged.elements) and _may_be_built_on(put, held, last_write_wins):
-        # Listing the put's own id, even 0, makes a coordinator of any release give up. The entry is never stored.
+        # Report the put's own operation id (even 0) as ended, so that its coordinator skips the second round.
         others = replace(others, ended=latest_of((*others.ended, put.operation)))
     return others, b""
 
@@ -114,7 +114,7 @@ def _may_be_built_on(own: Sibling, held: Record, last_write_wins: bool) -> bool:
 
 
 def _drops_a_ttl(own: Record, held: Record) -> bool:
-    """True if `own` removes a string with a TTL. Changes of a TTL have no dot, so the writer may have missed one."""
+    """True if the new record `own` drops a string in `held` whose TTL may have changed without the writer seeing it."""
     for sibling in held.siblings:
         has_ttl = sibling.kind >= EXPIRY_CHANGED or (sibling.expiry_ms > 0 and sibling.kind != TOMBSTONE)
         if has_ttl and sibling not in own.siblings:

@@ -28,9 +28,9 @@ class FarWrite(PeerRequest, frozen=True, tag=61):
 
 
 class BacklogAsk(PeerMessage, frozen=True, tag=235):
-    """Asks whether a member could still deliver an old attempt of some write, for example from a hint.
+    """Asks whether a member may still hold an undelivered attempt of an old write, for example in a hint.
 
-    The reply's status is `NOT_READY` if it could, and `OK` otherwise.
+    The reply's status is `NOT_READY` if it may, and `OK` otherwise.
     """
 
     id: Count

@@ -5,7 +5,7 @@ two writes in either order. If the removal arrived alone and this region were th
 every region of the source's bucket must have the copy first. If one of those regions does not store the target's
 bucket, every region of the target's bucket must have the copy instead.
 
-The node that runs the move reads the copy from a majority of its replicas, and sends it as `replication` does.
+The node that runs the move reads the copy from a majority of its replicas, and sends it to those regions.
 """
 
 from __future__ import annotations

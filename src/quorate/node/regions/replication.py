@@ -198,7 +198,8 @@ class CrossRegionReplication:
             copy.done(stored)
 
     def _keep_far(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
-        """Keep a hint for another region, unless it would take the space that this region's sloppy quorums need."""
+        """Keep a hint for another region, unless hints already fill half their space. The rest is reserved for this
+        region."""
         hints = self._storage.hints
         if hints.size_bytes + len(body) > hints.bytes_max // FAR_HINTS_DIVISOR:
             self.ports.count("hints_lost")

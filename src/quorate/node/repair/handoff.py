@@ -28,7 +28,7 @@ class NodeHandoff(Handoff):
             self._on_outcome(delivery, stored_key, stored, gone=True)
         elif self._withholds(key, hint) and not self._view.is_member:
             storage.withheld.note(key)
-            # This key must not leave the node, so store the hint as a local record.
+            # This key may hold part of a transaction, and must not be sent. Store the hint as a local record.
             self._merge_here(delivery, stored_key, stored, hint)
         else:
             super()._send(delivery, stored_key, stored, hint)

@@ -247,8 +247,7 @@ class RangeStreamer:
 class _Scan(Generic[T]):
     """Yields the items of `reads`, and awaits `pace` after each.
 
-    This is a class, because asyncio tracks asynchronous generators and would close an abandoned one in a task of its
-    own.
+    It is not an async generator, because asyncio would start a task to close one that is abandoned.
     """
 
     def __init__(self, streamer: RangeStreamer, reads: Iterator[T], pace: Callable[[T], Awaitable[None]]) -> None:

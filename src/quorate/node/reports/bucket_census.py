@@ -226,8 +226,8 @@ class BucketCensus:
             if tally.live:
                 sizes.append((stored, *tally.estimate()))
                 ttls.append(tally.ttls())
-                # A bucket found in few partitions is tiny, and the other members probably find different tiny ones.
-                # Count it several times, so that the combined page stays near its limit.
+                # A bucket that is in few partitions counts several times towards the page's limit. The other members
+                # probably report different small buckets, and all replies must fit into one page.
                 listed += max(1, len(ask.members) // tally.partitions)
             if heads and (listed >= ask.limit or clock.monotonic_ms() >= ends_ms):
                 return CensusReply(ask.id, Status.OK, sizes, stored, ttls)

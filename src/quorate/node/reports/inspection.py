@@ -72,8 +72,8 @@ class Inspection:
         self._region_lag = RegionLag(node)
         self._node = node
         self.last_backup_s = 0
-        """When the last backup with every acknowledged write began, in Unix seconds; 0 if there is none. The server
-        sets this field."""
+        """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
+        server."""
         self._started_ms = node.ports.clock.monotonic_ms()
         self._risks: list[Risk] = []
         self._risks_of = -1
@@ -225,8 +225,8 @@ class Inspection:
         return msgspec.to_builtins([*self._risks, Risk(None, text, remedy)])  # type: ignore[no-any-return]
 
     def _awaited(self, members: list[dict[str, Any]]) -> dict[str, Any] | None:
-        """The members that may be lost for good, and the command that removes them. These have long been unreachable,
-        or are blocking tombstone removal or a bootstrap. None if there is nothing to suggest."""
+        """The members that may be lost for good, and the command that removes them, or None. A member is listed if it
+        has long been unreachable, or blocks tombstone removal or a bootstrap."""
         reports = [member["report"] for member in members]
         reached = {name: True for report in reports for name in report.get("connected_to", [])}
         away_since_ms = self._ports.clock.monotonic_ms() - AWAY_MS

@@ -1,8 +1,8 @@
 """Finds the largest keys of one node.
 
-Two sources feed one short list. Writes report the keys that may have grown (`base.traffic`), so a new large key appears
-within seconds in a store of any size. A search of the disk finds the others. It runs only after an operator has asked,
-as background work, over the partitions of which this node is the first reachable replica.
+Writes report the keys that may have grown (`base.traffic`), so a new large key is listed within seconds in a store of
+any size. A background search of the disk finds the others, but only after an operator has asked for the list. It covers
+the partitions of which this node is the first reachable replica.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from quorate.storage.envelope import unpack
 CHUNK_PAUSE_MS: Final = 5
 SEARCH_VALID_MS: Final = 60_000
 SEARCH_REST: Final = 20
-"""After a search, the next one waits at least this many times as long as that search took."""
+"""The pause after a search is at least this multiple of its duration."""
 CHECK_VALID_MS: Final = 2_000
 GROWN_BYTES_MAX: Final = 2 * MIB
 """Maximum bytes read in one call of `check_grown`."""

@@ -48,8 +48,8 @@ class CensusReply(PeerReply, frozen=True, tag=113):
 
 
 class CensusAsk(PeerMessage, frozen=True, tag=112):
-    """Asks a member to estimate bucket sizes. `members` lists all that take part, and each partition is counted by its
-    first replica in that group."""
+    """Asks a member to estimate bucket sizes. Each partition is counted once, by the first of its replicas that is in
+    `members`."""
 
     id: Count
     members: Numbers

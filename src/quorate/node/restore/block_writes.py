@@ -51,8 +51,8 @@ class BlockWrites:
         node.peers.dispatch.register({WriteBlock: self._on_block, BlockReply: node.peers.dispatch.on_reply})
 
     async def write(self, blocks: Mapping[int, Block], timeout_ms: int) -> dict[int, list[bytes]]:
-        """Send each member its block. Maps each member that stored its whole block to the keys in it that the member
-        already had."""
+        """Send each member its block. Returns, for each member that stored its whole block, the keys that it already
+        had."""
         members = [member for member in blocks if self._peers.usable(member)]
         replies = await together(self._written(member, blocks[member], timeout_ms) for member in members)
         stored: dict[int, list[bytes]] = {}

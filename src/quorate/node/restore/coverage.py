@@ -1,15 +1,14 @@
-"""Decides whether a backup holds every acknowledged write, although it lacks the *copies* (of the stores) of some
-members.
+"""Decides whether a backup holds every acknowledged write, although some members' stores are missing from it.
 
 Without fallbacks (in strict buckets, or if every member is a replica), a write is on W replicas of its partition. So
 fewer than W of those may be missing.
 
-With fallbacks, a write may be a hint on any member, and its copies may become fewer. A slow replica and its fallback
-count as two until the hint is delivered, so only W // 2 + 1 copies are sure to stay. The hints of an absent replica go
-to the other N − 1. Fewer members than the smaller of these numbers may be missing.
+With fallbacks, a write may be a hint on any member, and may end up on fewer than W nodes. A slow replica and its
+fallback can both acknowledge it, and then the fallback drops its hint. So only min(W // 2 + 1, N − 1) nodes are sure to
+keep a write, and fewer members than that may be missing.
 
-A member counts as missing if it is bootstrapping, since it has lost its hints too, or if it is receiving hints: it may
-have been copied before a hint arrived, and the fallback after it was deleted.
+A bootstrapping member counts as missing, because it has lost its hints too. So does one that is receiving hints: a hint
+may arrive after that member is backed up, and be deleted before its sender is.
 
 Each region acknowledges writes on its own, so the rule applies to each. While partitions move, it applies to the old
 replicas, which receive every write until the move ends.

@@ -62,10 +62,9 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
 
 def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
     """True if the replicas' `copies` hold collection elements that have expired according to the backed-up `record`.
-    Only copies that share an actor with `record` count.
 
-    Restoring `record` without its expired elements would delete them from those replicas. So the caller first checks
-    with `outlives` whether a replica has extended their TTL.
+    Restoring it would delete those elements, so the caller first checks whether their TTL was extended (`outlives`).
+    Copies that share no actor with `record` are ignored.
     """
     since = key_epoch_of(record, now_ms).since
     related = [copy for copy in copies if not copy.clock.keys().isdisjoint(record.clock)]
@@ -94,8 +93,7 @@ def _strings_synced(left: Record, right: Record) -> Record:
 def _have_dropped_each_other(record: Record, held: Record) -> bool:
     """True if each record has overwritten the other's siblings, so that a merge would leave no value at all.
 
-    This happens if a TTL changed after the backup, and a change of `conflicts` then kept a different sibling than the
-    restore does.
+    That can happen if a change of the bucket's `conflicts` mode and the restore have each kept a different sibling.
     """
     left, right = [Record(one.clock, without_losers(one.siblings)) for one in (record, held)]
     return bool(left.siblings and right.siblings) and not sync(left, right).siblings

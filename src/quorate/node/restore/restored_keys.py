@@ -1,4 +1,4 @@
-"""Classifies the result of restoring a record, by a read after its merge into the cluster."""
+"""Classifies what a restore did to a key, by reading the key after its backed-up record has been merged in."""
 
 from __future__ import annotations
 

@@ -189,7 +189,7 @@ class Restoring:
         return await self._send(writes, sent)
 
     async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
-        """Remove expired collection elements that would reappear once a record's extra siblings are dropped
+        """Remove the expired collection elements that would reappear in a bucket that keeps only a key's latest sibling
         (`node.buckets.revived_elements`). False if that fails."""
         for write in writes:
             if write.reviving is not None:
@@ -209,8 +209,8 @@ class Restoring:
             stored = await together(Wait(partial(run, self._stored(write))) for write in sent)
         if all(stored):
             counted = await self._counted(writes)
-            # Count the records that some replica has missed. Only `bucket load` needs this, and it writes to contents
-            # that are not live yet.
+            # Count the records that did not reach every replica. Only `bucket load` needs this, so count only those for
+            # bucket contents that clients cannot see yet.
             missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])
             return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
@@ -239,8 +239,8 @@ class Restoring:
         return found
 
     async def _spare_live_elements(self, write: _Restored, copies: list[Record], version: int, now_ms: int) -> bool:
-        """Cancel the removal of the expired elements in `write` if a replica has extended their TTL. False if that
-        cannot be decided, because some replica did not answer."""
+        """Keep the expired collection elements in `write` if a replica has extended their TTL. Returns False if that is
+        unknown, because a replica did not answer."""
         record = write.reviving
         if record is None or not holds_expired_of(record, copies, now_ms):
             return True

@@ -5,8 +5,9 @@ sent again to replace values that it had missed (`node.plain.second_round`). Ver
 *attempts* as concurrent writes, so they share an operation id. A write that replaces one attempt *ends* the operation:
 it lists the id in `Sibling.ended`, and readers ignore the other attempts (`representatives`).
 
-That list is short. Besides clients' ids it holds *names*: 40-bit hashes of a dot or of an id. A write lists the names
-of the puts that its client has read, in case they get another attempt. A full list drops names first.
+`ended` has a limited length. Besides clients' ids it holds *names*: 40-bit hashes that identify a put by its dot or id.
+A write lists the names of the puts that its client has read, in case those are attempted again. When the list is full,
+names are dropped before ids.
 """
 
 from __future__ import annotations
@@ -51,9 +52,9 @@ def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
 def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
     """The newest entries of `ended` that fit into a sibling's list, without duplicates.
 
-    Clients' ids have priority over names, because a retry can arrive much later than a second round. An entry can also
-    be the time of a retry (`retention`). A list with such a time may grow longer to keep all clients' ids, and ends
-    with the latest time.
+    Clients' ids have priority over names, because a retry can arrive much later than a second round. Entries that
+    record when a retry happened (`retention`) are reduced to the latest, which goes last. If there is one, the list may
+    exceed its usual length to keep all clients' ids.
     """
     entries = dict.fromkeys(ended)
     entries.pop(LOSER, None)
@@ -88,9 +89,9 @@ def _short_list(once: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def name_of_put(sibling: Sibling) -> int:
-    """The operation id of a value, or if it has none, a name derived from its dot.
+    """The id of the put that wrote `sibling`: its operation id, or else a hash of its dot.
 
-    The put's second round uses the same id. So a command such as GETDEL that ends this id also hides that round.
+    The put's second round uses the same id, so listing it in `Sibling.ended` hides both rounds.
     """
     return sibling.operation or name_of_dot(sibling.actor, sibling.counter)
 
@@ -107,14 +108,14 @@ def name_of_operation(operation: int) -> int:
 
 
 def as_listed(names: list[int]) -> list[int]:
-    """`names`, with each name of a dot converted by `name_of_operation`. Even a full `ended` list reserves room for
-    names of that form."""
+    """`names`, with each hash of a dot hashed again by `name_of_operation`. Even a full `ended` list keeps a few
+    entries of that form."""
     return [name_of_operation(one) if one >> _NAME_BITS == _DOT_PREFIX else one for one in names]
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
-    """The names of the `siblings` whose puts may still get another attempt. A write that has read them must end
-    them."""
+    """The names (hashes) of the puts in `siblings` that may still be attempted again. A write that has read these
+    siblings must list them in its `ended`."""
     names = []
     for one in siblings:
         if one.operation and not is_derived(one.operation):
@@ -130,11 +131,10 @@ def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool)
 
 
 def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
-    """`seen`, with names added to `ended` for the puts that its client has read and that may still get another
-    attempt."""
+    """Add to `seen.ended` the puts that the client has read, if they may still be attempted again."""
     siblings, known = ([], {}) if record is None else (record.siblings, record.clock)
-    # Could a value that the client read have gone without being ended? Not if only writes with a context can have
-    # replaced it, because those end what they replace.
+    # A put without a context, a delete or last-write-wins may have removed a value that the client read, without ending
+    # its operation. A put with a context always ends what it replaces.
     may_have_lost = last_write_wins or any(one.kind & BLIND or one.kind == TOMBSTONE for one in siblings)
     names: list[int] = []
     lacks_one = False

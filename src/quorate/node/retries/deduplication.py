@@ -85,8 +85,7 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
 
 
 def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
-    """The ids of the puts that `write` has read and replaced, if they are too many for its `ended` list. Otherwise
-    empty."""
+    """The ids of the puts that `write` has read and replaced, or an empty list if they all fit into `write.ended`."""
     is_blind = write.kind != TOMBSTONE and write.kind & BLIND and not write.origin
     is_next = writes_after(new.clock, old.clock) == 1 and not covers(old.clock, write.actor, write.counter)
     if is_blind or not is_next or not may_have_dropped(write.ended):
@@ -97,8 +96,8 @@ def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
 
 
 def attempts_in_doubt(record: Record) -> list[Sibling]:
-    """The later attempts in `record` that may already have been replaced: another sibling's `ended` list is full, and
-    may have dropped their ids."""
+    """The retried writes in `record` that may already have been replaced, because another sibling's `ended` list is
+    full and may have dropped their ids."""
     siblings = record.siblings
     if len(siblings) < 2:
         return []
@@ -107,15 +106,15 @@ def attempts_in_doubt(record: Record) -> list[Sibling]:
     unlisted = [one for one in later if not has_ended(record, one.operation)]
     if len(unlisted) == len(later):
         return later
-    # An attempt stays visible if only a sibling that lost under last-write-wins lists it, so it is still in doubt.
+    # An attempt is still in doubt if readers see it, which happens if only a last-write-wins loser lists it as ended.
     shown = {one.operation for one in representatives(siblings)}
     return [one for one in later if one in unlisted or one.operation in shown]
 
 
 def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> bool:
-    """True if the list `ended` has grown so much since its state `earlier` that it may have dropped a name added since.
+    """True if an entry that was added to the list `ended` since its state `earlier` may already have been pushed out.
 
-    A merge can reorder entries, so to be safe this counts from half of the list's room for names.
+    A merge can reorder entries, so to be safe this is True once the new entries fill half of the available room.
     """
     if not may_have_dropped(ended):
         return False
@@ -124,16 +123,16 @@ def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> 
 
 
 def covered(entries: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
-    """The entries whose replacing writes `clock` covers. Applying any other entry would hide a value before its
-    replacement has arrived."""
+    """The entries whose replacing write is covered by `clock`. The others would hide a value before its replacement has
+    arrived."""
     return [one for one in entries if covers(clock, one[1], one[2])]
 
 
 def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) -> Record:
-    """`record`, with the names of ended attempts put back into its full lists. The same object if nothing changes.
+    """Put the ids that deduplication entries report as ended back into the full `ended` lists of `record`.
 
-    The record does not show which sibling descends from the write that ended an attempt. So every sibling that has a
-    full list, and is not older than that write, gets the name.
+    It is unknown which sibling descends from the ending write, so every sibling at least as new gets the id's hash.
+    Returns the same object if nothing changes.
     """
     ended_at: dict[int, int] = {}
     for attempt in attempts_in_doubt(record):
@@ -163,7 +162,7 @@ def _naming(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
 
 
 def _has_no_siblings(body: bytes) -> bool:
-    """True if an empty list follows the record's clock. Decoding would also have to skip all elements of a collection.
+    """True if the encoded record has no siblings. Faster than decoding, which must skip all elements of a collection.
 
     In msgpack, 0x80 to 0x8F begin a small map, 0xCC to 0xCF an integer of 1 to 8 bytes, and 0x90 is an empty list.
     """

@@ -1,7 +1,8 @@
-"""Stores *deduplication entries*, each of which says that a write with some id was replaced (`deduplication`).
+"""Stores *deduplication entries*. Each says that the write with some id was replaced, so that a late retry of it does
+not bring its value back (`deduplication`).
 
-It also lists the keys with *in-doubt attempts*: retries that may belong to such a write. Both are rows of the META
-space, written in the batch of their record, so an entry is as durable as its write.
+It also lists the keys with *in-doubt attempts*: retries whose write may have been replaced. Both are rows of the META
+space, written in the same batch as their record.
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import opened, sealed
 
 ENTRY_ROWS: Final = b"\xffe"
-"""The prefix of an entry's row. The key's hash and the operation id follow. Backups include the META rows that begin
-with this prefix's first byte."""
+"""The prefix of an entry's row. The key's hash and the operation id follow. The first byte, 0xff, makes backups include
+the row."""
 IN_DOUBT: Final = b"attempts_in_doubt "
 """The prefix of a row that lists a storage key as having in-doubt attempts."""
 
@@ -79,7 +80,8 @@ class DeduplicationStore:
         return entries_in(self._commits.get_meta, key, operation)
 
     def applied(self, key: bytes, record: Record, last_write_wins: bool) -> Record:
-        """`record`, changed to hide the retries that this node's entries show to be replaced."""
+        """Return `record` with its stale retries hidden: those whose write was replaced, according to this node's
+        entries."""
         if len(record.siblings) < 2:
             return record
         return with_names_restored(record, partial(self.of, key), last_write_wins)

@@ -1,8 +1,9 @@
-"""Stops a retry or a `node.plain.second_round` from overwriting the writes that have replaced its first attempt.
+"""Stops a repeated put from overwriting newer writes, which have replaced its first attempt.
 
-A replica can detect that case in its own record (`repeats`). A fallback cannot, because it holds only hints. Nor can a
-coordinator, for the versions that other nodes report before a second round. Both therefore ask all members whether the
-first attempt was replaced (`deduplication`).
+A put is repeated when a client retries it, or when its coordinator sends it again to replace versions that it had
+missed (`node.plain.second_round`). A replica's own record shows whether the first attempt was replaced (`repeats`). But
+a fallback holds only hints, and a second round involves other nodes' versions. In these cases the node asks all members
+(`deduplication`).
 """
 
 from __future__ import annotations
@@ -61,7 +62,8 @@ def question_before(
 def unless_ended(
     node: NodeContext, question: Question, timeout_ms: int, reply: PutReply, go_on: Callable[[int], None]
 ) -> None:
-    """Ask `question`. Reply "unknown" if the write may have been replaced, else call `go_on` with the time left."""
+    """Ask the members whether the put's first attempt was replaced. If it may have been, reply "unknown". Otherwise
+    call `go_on` with the time left."""
     clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
 

@@ -1,4 +1,4 @@
-"""Forwards a put that may be sent twice, because coordinators recognise a retry by its operation id."""
+"""Forwards a put to a replica, with retries. They are safe because coordinators recognise the put's operation id."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Asks the members whether a late *attempt* at a write, such as a retry, was replaced before it arrived.
+"""Finds out whether a late *attempt* at a write, such as a retry, had already been replaced when it arrived.
 
-Any member may have stored the replacing write, as a replica or a fallback, and then has a *deduplication entry* for it
-(`deduplication`). A request asks the reachable members before it uses the attempt. A background task keeps asking about
-stored records until all members have answered. Entries stay for `EXPIRED_KEPT_MS`, and then until all members have
-twice reported that they hold no undelivered attempt.
+Any member may have stored the write that replaced it, as a replica or a fallback. It then has a *deduplication entry*
+that says so (`deduplication`). A request asks the reachable members for their entries before it uses the attempt. A
+background task keeps asking until all members have answered. Entries stay for `EXPIRED_KEPT_MS`, and then until all
+members have twice reported that they hold no undelivered attempt.
 """
 
 from __future__ import annotations
@@ -104,10 +104,10 @@ class LateAttempts:
         self._stopped = True
 
     def must_ask(self, key: bytes, record: Record) -> bool:
-        """True if a request must call `ask` before it uses `record`, because a sibling may be a replaced attempt.
+        """True if a request must call `ask` before it uses `record`, because a sibling may be an replaced attempt.
 
-        A put's second round (`node.plain.second_round`) counts only after a loss of contact with a member. Nothing else
-        can delay one, and busy keys have them all the time.
+        Siblings that `node.plain.second_round` wrote are common on busy keys. They need `ask` only after contact with a
+        member was lost, because nothing else can make them late.
         """
         attempts = attempts_in_doubt(record)
         if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_apart()):
@@ -115,7 +115,8 @@ class LateAttempts:
         return any(map(self._peers.usable, self._unasked(question_about(key, record))))
 
     async def ask(self, question: Question, left_ms: float) -> bool:
-        """Ask the members, and store the entries that arrive within half of `left_ms`. True if all answered."""
+        """Ask the members, and store the entries that they return. Waits at most half of `left_ms`. True if all
+        answered."""
         key, peers = question.key, self._peers
         members = [one for one in self._unasked(question) if peers.usable(one)]
         work_ms = min(DEDUPLICATION_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))
@@ -210,8 +211,8 @@ class LateAttempts:
         self._lacks_answers = lacks_answers
 
     async def _settle(self, key: bytes) -> bool:
-        """Ask the members about the stored record of `key`, and hide its replaced attempts. Returns False if some have
-        not answered. Raises `StorageError`."""
+        """Ask the members about the stored record of `key`, and hide its replaced attempts. Returns False if some
+        members have not answered. Raises `StorageError`."""
         storage, view, version = self._storage, self._view, self._view.version
         record = storage.records.previous(key)[0]
         if record is None or view.bucket_of(key).serialised:

@@ -23,7 +23,7 @@ class DeduplicationReply(PeerReply, frozen=True, tag=234):
 
 
 class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
-    """Asks a member for its deduplication entries about these operations of one key."""
+    """Asks a member which of these writes of one key have been replaced, and by which writes."""
 
     id: Count
     key: StorageKey

@@ -23,10 +23,10 @@ ENDED: Final = (
 FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
 
 AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
-"""The `age_ms` given to retries from the client of release 2, which sends no age. It exceeds all real ages.
+"""The `age_ms` that marks a retry from the old client (release 2), which sends no age. It exceeds all real ages.
 
-Such retries are treated as recent. The importer of release 2 flags every row as a retry. If their age counted as
-unknown, it could never replace a key that was written twice before the node started.
+Such a retry is treated as recent, not as of unknown age. That release's importer flags every row as a retry, and could
+otherwise never overwrite a key that was written twice before the node started.
 """
 
 

@@ -138,11 +138,11 @@ class RecentOperations:
         return not shows(record, request.operation)
 
     def cannot_compare(self, key: bytes, record: Record | None, listed: tuple[int, ...], request: PutRequest) -> bool:
-        """True if `request` reuses the id of a replaced write, and this node cannot rule out that the values were
-        equal.
+        """True if `request` has the id of a replaced write, and may have had the same value, but is not flagged as a
+        retry.
 
-        Only requests that are not flagged as retries count. Such a request is either a retry that was done, or another
-        write that must be refused. `listed` holds a register's ids.
+        It may then be a retry that was already applied, or a different write that wrongly reuses the id. `listed` holds
+        the ids that a `conflicts=none` key lists.
         """
         operation = request.operation
         if request.repeated or record is None:

@@ -50,8 +50,8 @@ async def _catch_up(
     clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
     optional = not is_repeat(request) or is_within_call(request)
-    # Give the read only part of the timeout. At the start of a partition it times out, and the put still needs time to
-    # write to fallbacks.
+    # Give the read only part of the timeout. If the network has just split, the read times out, and the put still needs
+    # time to write to fallbacks.
     read_ms = max(1, timeout_ms // (4 if optional else 2))
     reads = [_read_near(node, bucket, placement, key, read_ms)]
     if not optional or _lacks_version(node, key, request):
@@ -101,8 +101,8 @@ def _read_near(
         get = node.new_get(bucket, placement, key, r, timeout_ms)
 
         def on_read(result: GetResult | Failure) -> None:
-            # Count the answers, since a failure does not prove that any is missing. A read of an absent key also fails
-            # if the answers come from bootstrapping replicas.
+            # The get can fail although enough replicas answered (for example, bootstrapping ones), so count the
+            # answers.
             too_few = isinstance(result, Failure) and len(get.answers) < r
             resume(([get.merged] if get.merged else [], list(filter(usable, get.awaited)) if too_few else []))
 

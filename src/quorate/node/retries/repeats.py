@@ -4,8 +4,8 @@
 records, from every region. If it cannot reach enough of them, the outcome is unknown. The exception is a retry within
 the client call that sent the first attempt: every write that it could undo is concurrent with that call.
 
-The outcome is also unknown if the record holds a collection's members beside an earlier attempt. The retry would have
-to keep newer members and remove older ones, and cannot tell them apart.
+The outcome is also unknown if the key holds both an earlier attempt and members of a collection. The retry would have
+to remove only the members that are older than that attempt, and cannot tell which they are.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ def needs_read(node: NodeContext, placement: Placement, key: bytes, request: Put
 
 
 def needs_version(context: Context) -> bool:
-    """True if the coordinator must hold the version that `context` was read from. A put needs that version to keep
-    expired elements (`node.expiry.unread`), or ids of retries that did not fit into the token (`retention`)."""
+    """True if the coordinator must hold the version that the client read, because `context` omits something that the
+    put must keep: expired elements (`node.expiry.unread`), or ids of retried writes (`retention`)."""
     return context.since > 0 or is_long(context.ended)
 
 
@@ -121,10 +121,10 @@ def _must_hold_version(node: NodeContext, placement: Placement, key: bytes, cont
 
 
 def _may_miss_a_register(node: NodeContext, placement: Placement, key: bytes, context: Context) -> bool:
-    """True if the bucket may have had `conflicts=none` since `context` was read, and this node cannot check the effect.
+    """True if the bucket may have been in `conflicts=none` mode since `context` was read, and this node is not a fully
+    bootstrapped replica.
 
-    Writes in that mode rewrite counters, so the counter totals in the context would be wrong. Only a fully bootstrapped
-    replica can detect that (`misses_register_write`).
+    Writes in that mode invalidate the context's counter totals, and only such a replica can detect them.
     """
     if not context.marks or PARTIAL in context.marks:
         return False

@@ -1,10 +1,10 @@
-"""Decides how long a key remembers the retried writes that it has replaced (the list `Sibling.ended`).
+"""Decides how long a key remembers the ids of overwritten retried writes (the list `Sibling.ended`).
 
 A node may store the first attempt at a write and then fail. That attempt reaches the other replicas when the node
-returns, and only its id in the list keeps it from reviving a replaced value. One failure under a busy key causes
-hundreds of retries, more than the list normally holds.
+returns, and only its id in the list keeps it from reviving a replaced value. On a busy key, one failure causes hundreds
+of retries, more than the list normally holds.
 
-So a retry also adds its time to the list. A list with a time is *long*: it keeps the ids of all retries, until a write
+So a retry also adds a timestamp to the list. Such a list is *long*: it keeps the ids of all retries, until a write
 finds that no node can still deliver an old attempt. If even that list is full, the key refuses further retries.
 """
 
@@ -17,7 +17,7 @@ from quorate.dynamo.versions.record import Record
 from quorate.node.versions.write_rules import Rules
 
 SHORT_LIST_MAX: Final = ENDED_MAX + READ_OPERATIONS_MIN
-"""The most entries of an `ended` list in a context token, or in a sibling whose list has no time of a retry."""
+"""The most entries of an `ended` list that is in a context token, or that has no timestamp."""
 KEY_IS_FULL: Final = (
     f"an earlier attempt may have been done. This one was not: the key already remembers {RETRIES_MAX:,} retries for a "
     "node that is or was out of contact. Read the key, and write it again without a retry"
@@ -26,8 +26,7 @@ _MINUTE_BITS: Final = 26
 _TIME_PREFIX: Final = 0x1E_847B_D5A7
 """The prefix of a list entry that holds a time in Unix minutes. It is too long to match an id by chance."""
 _NOTICED_WITHIN_MINUTES: Final = 2
-"""If a node holds an attempt undelivered for this long, the others have detected it as unreachable. The value allows
-for clock skew."""
+"""A node that cannot deliver a write is detected as unreachable within this time, allowing for clock skew."""
 
 
 def time_of_retry(now_ms: int) -> int:

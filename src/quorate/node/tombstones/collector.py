@@ -54,7 +54,7 @@ log = logging.getLogger(__name__)
 _ROOM_INTERVAL_MS = 1_000.0
 _FLIGHT_INTERVAL_MS = 20.0
 _REMEMBERED_QUIET_TIMES = 10
-"""A member forgets its confirmation if no second round comes within this many times `collect_quiet_ms`."""
+"""A member forgets its confirmation if no second round comes within this multiple of `collect_quiet_ms`."""
 _RETRY_INTERVAL_MS = 1_000.0
 _TIMER_TOLERANCE_MS = 5.0
 """How early the event loop may run a timer."""
@@ -171,8 +171,8 @@ class TombstoneCollector:
     async def _prove(self, batch: Batch) -> None:
         horizon_ms = self.horizon_ms()
         stamp = self._new_stamp(partitions_of(batch.entries), horizon_ms)
-        # `whole` claims that the records are entirely dead. Drop the claim if the clock was set back after the sweep
-        # checked them, because the horizon is now earlier.
+        # `whole` means that the records can be removed entirely. That may no longer hold if the clock, and so the
+        # horizon, was set back after the sweep checked them.
         whole = batch.whole and batch.horizon_ms <= horizon_ms
         terms = Terms(self._view.version, horizon_ms, stamp, whole)
         try:

@@ -20,8 +20,8 @@ class HeldKeys:
     """Handles `HoldsAsk`."""
 
     def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
-        """`meet(stamps)` is `MissedCollections.meet`. It is called when a request names a removal of tombstones, to
-        check whether this store has missed that removal too."""
+        """`meet` is `MissedCollections.meet`. If the peer says that it has missed a purge of tombstones, `meet` checks
+        whether this node has missed it too."""
         self._ports = node.ports
         self._read_only_mode = node.read_only_mode
         self._view = node.view
@@ -71,11 +71,11 @@ class HeldKeys:
         self._storage.commits.wait(True, synced, None)
 
     def _can_tell(self, partition: int, strictly: bool) -> bool:
-        """True if this node's answer for `partition` can be trusted. `strictly` means that the peer was restored from a
-        backup, and will delete each old record that no replica holds.
+        """True if this node's answer for `partition` can be trusted.
 
-        A bootstrapping node may answer such a peer if it has missed no removal of tombstones, because it then lacks
-        only newer records. A new disk counts as having missed every removal.
+        `strictly` means that the peer was restored from a backup, and will delete each old record that no replica
+        holds. Only a node that has missed no purge of tombstones may then answer, because it is sure to have all old
+        records.
         """
         return partition not in (self._storage.stamps.missed if strictly else self._bootstrap.held_back)
 

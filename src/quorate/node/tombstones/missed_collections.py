@@ -82,8 +82,8 @@ class MissedCollections:
         list all replicas of a key."""
         self._running = False
         self._eldest: dict[int, bool] = {}
-        """The partitions in which all replicas were restored, and no other has a newer backup than this node. It keeps
-        its records there, and needs no bootstrap."""
+        """The partitions whose replicas were all restored, this node from the newest backup. It keeps its records in
+        them, and needs no bootstrap."""
         self._properties = node.view.metadata.read_table().all_properties()
         """The properties of the buckets in the previous ring."""
         self._version = node.view.version

@@ -1,6 +1,6 @@
 """Stamps, by which a store finds out that it has missed a garbage collection (*collection*) of tombstones.
 
-A store restored from a backup holds old copies again, and has forgotten that it confirmed their removal. So each
+A store restored from a backup may hold deleted values whose tombstones are gone elsewhere. To detect this, each
 collection has a *stamp*, a number that grows within a partition, and each store keeps two for each partition:
 
 - `confirmed`: the latest collection that it has agreed to. This is written with the data, and so is restored with it.
@@ -9,10 +9,10 @@ collection has a *stamp*, a number that grows within a partition, and each store
 Members compare stamps when they connect. A store has missed a collection if its `confirmed` is below a peer's
 `collected`.
 
-The low bits of a stamp are its *time*. It is later than all that the collection removes, and than every earlier stamp
-in the partition, like a Lamport clock. The high bits are the highest member number that the collecting ring had issued.
-A member with a higher number was not asked, so it ignores that collection. And because the high bits count first, a
-collection by an outdated ring never hides one by a newer ring.
+The low bits of a stamp are its *time*. Like a Lamport clock, it is later than all removed records and all earlier
+stamps of the partition. The high bits are the highest member number issued so far. A member with a higher number joined
+later, so it ignores that collection. The high bits also make a collection under a newer ring sort after any under an
+outdated one.
 
 Invariant: a store confirms stamps only in ascending order, so `confirmed` covers every collection up to it.
 """
@@ -109,8 +109,8 @@ class CollectionStamps:
         """Merge a peer's stamps, and return the partitions in which the peer knew of a later collection.
 
         `number` is this node's member number, used to ignore collections from before the node joined. Pass 0 if the
-        store is empty: it then counts as having missed every collection, so that peers do not take its lack of a record
-        for a deletion.
+        store is empty. It then counts as having missed every collection, so peers do not assume that the records it
+        lacks were deleted.
         """
         news = []
         for partition, pair in theirs.items():
@@ -126,12 +126,11 @@ class CollectionStamps:
         return news
 
     def compare_alone(self, theirs: Mapping[int, Stamps]) -> list[int]:
-        """On the node that created the cluster: reset the stamps that differ from a peer's, and return their
+        """Reset the stamps from the cluster's time as a single node that differ from a peer's. Returns their
         partitions.
 
-        This concerns only stamps from when the node was the sole member. Every later member adopted those when it
-        joined. So a difference means that this node was restored from a backup of that time, and the collections that
-        it has run alone since then are void.
+        Only the founding node calls this. Every later member adopted those stamps when it joined. So a difference means
+        that the founder was restored from a backup of that time, and its collections since the restore are void.
         """
         differing = []
         for partition, (_, own) in self.stamps.items():

@@ -323,8 +323,8 @@ class Sweep:
         return read
 
     def _expects_withheld(self) -> bool:
-        """True if this node was removed by force and still has hints. They may yet be stored here as records, because a
-        key that may hold part of a transaction must not be sent (`node.transactions.withheld`)."""
+        """True if this node was removed by force and still has hints. A hint that may hold part of a transaction is not
+        sent, but becomes a local record, so more strays may appear (`node.transactions.withheld`)."""
         return self._storage.withheld.given_up and bool(self._storage.hints.by_replica)
 
     def _are_enough(self, count: int, replicas: tuple[int, ...]) -> bool:
@@ -341,8 +341,8 @@ class Sweep:
         return [one for one in partitions if one not in self._only_withheld and self._strays_of(one)]
 
     def _strays_of(self, partition: int) -> list[Placement]:
-        """The replica sets of `partition` that exclude this node, but for whose buckets it may still hold records.
-        Buckets with a different n have different replica sets."""
+        """The replica sets of `partition` (one for each n in use) that exclude this node, if it may still hold their
+        records."""
         trees = self._storage.trees
         found = {scheme: self._view.placements_of(scheme)[partition] for scheme in trees.schemes()}
         return [

@@ -31,8 +31,7 @@ class Batch:
         self.whole = whole
         """True if nothing in any record of the batch is live."""
         self.horizon_ms = 0
-        """The latest cut-off time that the scan used for this batch. Each record has a sibling that was deleted or
-        expired before that time."""
+        """Each record of the batch has a sibling that was deleted or expired before this time."""
         self.entries: list[Entry] = []
         self.overdue = 0
         """The number of records that should have been removed by now."""

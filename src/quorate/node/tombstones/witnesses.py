@@ -45,8 +45,7 @@ class Witnesses:
 def witnesses_of(
     node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
-    """The counter of replicas for a delete or a put with a TTL. None if the normal write quorum already guarantees
-    enough replicas."""
+    """The `Witnesses` for a delete or a put with a TTL, or None if the normal write quorum is enough."""
     if request.strict or bucket.is_strict(placement):
         return None
     if is_removal(request):
@@ -54,8 +53,7 @@ def witnesses_of(
         if witnesses.may_suffice(node) or not _holds_value(node, key):
             return witnesses
         return Witnesses(node, placement, key, 1)
-    # A put with a TTL needs only one replica: any write that this replica has missed survives as a sibling. So no
-    # counter is needed if this node is a replica in service.
+    # A put with a TTL needs only one true replica, and this node is one, so there is nothing to count.
     if placement.coordinates and not node.bootstrap.holds_back(key[0] << 8 | key[1], bucket.scheme):
         return None
     return Witnesses(node, placement, key, 1)

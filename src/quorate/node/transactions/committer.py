@@ -52,7 +52,7 @@ from quorate.node.transactions.steps import Answer, ask_primary, send, send_some
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
 _ATTEMPTS_PER_PUT: Final = 1 << 10
-"""`inquiry` adds this to a put's attempt number. It exceeds the number of times that one put can be resent."""
+"""`inquiry` adds this to a put's attempt number, so that its request outranks every resend of that put."""
 _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
 
 
@@ -107,7 +107,8 @@ class Committer:
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         node = self._node
         born, version = node.storage.epochs.born, node.view.version
-        # Put the bucket's epoch (`node.buckets.bucket_epochs`) into its name now. A retry without it would be refused.
+        # Add the bucket's epoch (`node.buckets.bucket_epochs`) to its name now. A retry that lacks the epoch is
+        # refused.
         request = replace(request, bucket=self._live(_name(request))[0])
         request, close = self._deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
@@ -115,8 +116,8 @@ class Committer:
     def inquiry(self, labelled: PutRequest) -> PutRequest:
         view, delivery = self._node.view, labelled.delivery
         assert delivery is not None, "it has a label"
-        # Use the current ring version, unless `conflicts` has changed since the put. Such a change may have erased the
-        # put's stored reply, and the old version lets the proposer detect that.
+        # If the bucket's `conflicts` has changed since the put, its stored reply may be gone. Keep the put's ring
+        # version then, so that the Paxos proposer can detect this. Otherwise use the current version.
         version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
         delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
         never = Context(NO_VERSION)
@@ -162,8 +163,7 @@ class Committer:
         if replies_first:
             node.ports.scheduler.call_soon(partial(reply, result))
         timeout_ms = long_write_ms(node.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
-        # Intents without a write are discarded even after a commit: the effect is the same, and discarding needs no
-        # sync.
+        # If no intent holds a write, discard them even after a commit. That has the same effect, and needs no sync.
         action = APPLY if done and commit.written else DISCARD
         step = Step(action, intent.transaction, lease_ms=FORGET_AFTER_MS if syncs_later else 0)
         resolved = await send_to_all(node, commit.prepared, step, timeout_ms)
@@ -203,7 +203,7 @@ class _Commit:
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
         puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
         if reads := request.reads:
-            # The step does not need `keys`. It is set only to keep the message the same as in release 0.10.
+            # `keys` is unused here. It is set only to keep the message the same as in release 0.10.
             guard = replace(step, action=GUARD, keys=(self.intent.primary,))
             puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in reads.items()]
         # Sort by key, unless all puts are unconditional. Those keep the order that the caller chose.
@@ -239,8 +239,7 @@ class _Commit:
     async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
         """Commit by writing the primary key. If that write gets no answer, ask the primary whether it took effect."""
         if self._since_began() > limits.COMMIT_MS_MAX:
-            # Too late to commit: if another node has aborted this attempt, the tombstone that shows it may be gone by
-            # now.
+            # Too late to commit: another node may have aborted this attempt, and the record of that abort may be gone.
             return _AGAIN
         table = self._node.view.bucket_epochs
         if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):

@@ -1,15 +1,15 @@
 """Keeps members that have lost their disks together from serving half a transaction.
 
-A member that starts with an empty store is *emptied*, unless it founds or joins the cluster, and stores a *note* of
-that. It asks the others whether they are emptied too, and for their *traces*: which buckets have had multi-key
-transactions. A bucket is *affected* if it may have lost part of a transaction (`partial_transactions`), and emptied
-members do not vote on its keys. A member drops its note when it has bootstrapped and no bucket is affected, not even in
-keys kept for a rollback, or when it runs with `--accept-partial-transactions`.
+A member that restarts with an empty store is *emptied*, and stores a *note* of that. It asks the others whether they
+are emptied too, and for their *traces*: which buckets have had multi-key transactions. A bucket is *affected* if it may
+have lost part of a transaction (`partial_transactions`), and emptied members do not vote on its keys. A member drops
+its note when it has bootstrapped and no bucket is affected, including old contents kept for a bucket rollback.
+`--accept-partial-transactions` also drops it.
 
 Two emptied replicas always see each other's notes: each one's bootstrap waits for the other, and a member is asked
 again whenever it reconnects. A *silent* member, one that does not answer, may have any trace, and counts as emptied if
-it shares keys with this node. Bootstrapping from complete replicas proves nothing, because the first emptied replica to
-finish looks complete.
+it shares keys with this node. A finished bootstrap alone proves nothing: its source may be another emptied replica,
+which looks complete once its own bootstrap is over.
 """
 
 from __future__ import annotations
@@ -66,13 +66,13 @@ class EmptiedCheck:
         """True if `_judge` has run since the ring or any member's answer last changed."""
         self._clear = False
         self._was_clear = False
-        """True once a check has found no bucket affected. This node's lost disk alone then stays harmless, even if n is
+        """True once a check has found no bucket affected. If no other disk is lost, that holds even after n is
         lowered."""
         self._lost = LostDisks()
         """The lost disks and traces on which the latest decision was based."""
         self._complete: LostDisks | None = None
-        """The result of the first check since the last lost disk that all members answered. Later transactions are
-        intact."""
+        """What the first check that all members answered has found. It is reused until another disk is lost, because
+        later transactions are intact."""
         self._announced: LostDisks | None = None
         self._first_version = view.version
 
@@ -111,8 +111,8 @@ class EmptiedCheck:
         if self._rings.founded:
             self._drop()
             return
-        # Store the note only once the node has learned of a ring, because until then it may be founding the cluster.
-        # Waiting is safe: after a restart, the store is still empty.
+        # Store the note only once this node knows a ring: until then it may be founding a new cluster. A restart before
+        # that is safe, because the store is still empty.
         if knows_ring or self._rings.chain.wiped or view.version > self._first_version:
             note.write(view.version if knows_ring and note.version == NOT_KNOWN else note.version)
         if not knows_ring:
@@ -171,22 +171,21 @@ class EmptiedCheck:
             found.append(LostDisks(emptied | fellows, note.version, notes).exposure(view.metadata))
         names = [one.names for one in found]
         note.buckets = None if None in names else frozenset().union(*filter(None, names))
-        # The result is uncertain if a silent member shares keys with this node: it may be emptied too, and may have had
-        # the only trace.
+        # A silent member that shares keys with this node may be emptied too. The only trace of a transaction may then
+        # be lost, so the result is uncertain.
         unsure = bool(fellows) and may_have_lost_writes(view.metadata, [*emptied, *fellows])
         self._judged, self._clear = True, note.buckets == frozenset() and not unsure
         self._was_clear |= self._clear
         self._announced = None
         if found[0].buckets:
             self._keep_traces(notes)
-            # Also store the others' `all_before` (traces that cover all older buckets), in case they lose their disks
-            # too.
+            # Also store the peers' `Traces.all_before`, in case they lose their disks too.
             if not silent and len(emptied) <= len(answers):
                 self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
 
     def _weighed(self, lost: LostDisks) -> LostDisks:
-        """Return the part of `lost` that matters. Once all members have answered, later traces and silences are
-        harmless."""
+        """Return `lost` without what cannot matter: traces that appeared, and members that fell silent, after a check
+        that all members answered."""
         if self._was_clear and len(lost.emptied) == 1:
             return LostDisks()
         if self._complete is not None and lost.emptied.items() <= self._complete.emptied.items():

@@ -27,14 +27,14 @@ class EmptiedNote:
         self._engine = engine
         self._view = view
         self.version = 0
-        """A ring version at which the disk was already lost; 0 if there is no note. Buckets replaced later are
-        intact."""
+        """A ring version by which the disk had been lost, or 0 if there is no note. The note does not cover buckets
+        whose contents were replaced in a later version."""
         self.buckets: frozenset[bytes] | None = None
         """The names of the buckets that the note covers; None means all."""
         self.notice = ""
         """The warning in `quorate status` if transactions could be half-applied; otherwise empty."""
         self.affects_live_keys = False
-        """True if `notice` concerns keys in use, and not only a replaced bucket's old keys that are kept for a
+        """True if `notice` concerns keys in use. False if it concerns only old contents that are kept for a
         rollback."""
         self.votes_forgotten: Callable[[], bool] = lambda: False
         """Returns True while the node has lost its Paxos votes and has not begun to bootstrap

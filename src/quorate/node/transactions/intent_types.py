@@ -15,7 +15,8 @@ KeyName = tuple[Bucket, Key]
 
 
 class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Reserves a key for a transaction, and holds its write until one key, the `primary`, commits or aborts it."""
+    """Reserves a key for a transaction, and holds the pending write. The key `primary` records whether the transaction
+    commits."""
 
     transaction: Hash
     coordinator: Number

@@ -103,8 +103,8 @@ def restored(
 def if_committed(
     key: bytes, record: Record, intent: Intent, pages: PageSet | None, names: set[bytes] | None = None
 ) -> Record:
-    """Return `record` as it will be if its intent commits. If `names` is given, other collection elements may be
-    stale."""
+    """Return `record` as it will be if its intent commits. If `names` is given, only those elements need be up to
+    date."""
     if names is not None and intent.write and is_long((write := _decode(intent.write)).changes):
         changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
         intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
@@ -190,8 +190,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     if not result.done:
         return REFUSED
     if value.dot is None:
-        # Create a version even if nothing changed: after a retry, the proposer looks for this dot to learn whether its
-        # proposal was decided.
+        # Create a version even if nothing changed. A Paxos retry looks for it, to learn whether this commit succeeded.
         value.advance()
     _set(value, None, (*pending.commit_records, CommitRecord(step.transaction, step.keys)))
     return DONE
@@ -207,8 +206,8 @@ def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
             return OPEN
         value.advance()
     elif not (clock and expected) and not (record is not None and lives(record, value.now_ms())):
-        # During garbage collection, a tombstone can vanish and return, so the key could have the expected version
-        # again. Write a new tombstone, so that the commit must fail.
+        # Write a new tombstone, so that the commit must fail. Otherwise garbage collection could remove or restore a
+        # tombstone, and give the key the expected version again.
         value.advance()
     elif expected != NO_VERSION and not descends(clock, expected):
         # The expected version may be a Paxos proposal that is still undecided. Write a new version, so that it can

@@ -85,10 +85,9 @@ class LockTable:
         self.on_blocked(key)
 
     def patient_until_ms(self, write: WaitingRequest, since_ms: float) -> float:
-        """Return the time at which `write` stops waiting for the transaction that has held the key since `since_ms`.
+        """The time at which `write` stops waiting for the transaction that has held the key since `since_ms`.
 
-        That is shortly before `write` would time out, but never so early that a transaction which has just begun is
-        stopped.
+        That is shortly before `write` would time out, but late enough to give a new transaction time to finish.
         """
         timeout_ms: int = write.request.timeout_ms or self._node.ports.options.request_timeout_ms
         least_ms = min(since_ms, write.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
@@ -124,8 +123,8 @@ class LockTable:
         return True
 
     def _lock(self, key: bytes, lock: _Lock, step: Step) -> None:
-        """Lock the key for `step.lease_ms`. After `INTENT_WAIT_MS_MAX`, the lock also ends if its holder
-        disconnects."""
+        """Lock the key for `step.lease_ms`. Once `INTENT_WAIT_MS_MAX` has passed, the lock ends early if its holder is
+        disconnected."""
         scheduler, holder = self._node.ports.scheduler, step.transaction
 
         def wait(left_ms: int, most_ms: int) -> None:

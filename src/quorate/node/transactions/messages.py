@@ -36,14 +36,15 @@ class TracesAsk(PeerMessage, frozen=True, tag=210):
 
 class SnapshotReply(PeerReply, frozen=True, tag=241):
     done: bool = False
-    """True if the stage succeeded. `DRAIN`: no commit is running. `PIN`: the member has a point-in-time view of its
-    store. `RESUME`: no transaction ran during the pause."""
+    """True if the stage succeeded. After `DRAIN`, no commit is running. After `PIN`, the member has a point-in-time
+    view of its store. After `RESUME`, it is known that no transaction ran during the pause."""
     ring_version: Count = 0
     abstains: Partitions = []
     """The partitions in which the member may have lost writes of the snapshot's bucket. Readers ignore its copies
     there."""
     abstains_elsewhere: Partitions = []
-    """Like `abstains`, but for all other buckets. The key that decides a transaction may be in one of those."""
+    """Like `abstains`, but for all other buckets, which may hold the commit record of one of this bucket's
+    transactions."""
 
 
 class SnapshotStep(PeerMessage, frozen=True, tag=240):

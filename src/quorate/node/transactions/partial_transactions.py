@@ -1,13 +1,13 @@
 """Refuses to remove lost members if a transaction could remain half-applied, unless the operator chooses a remedy.
 
 Each key is replicated on its own. So a `conflicts=none` bucket can lose some writes of a transaction and keep others.
-The surviving keys have a *trace*, a flag that multi-key transactions leave (`traces`). These buckets are *affected*:
+Multi-key transactions leave a flag, a *trace*, on their keys (`traces`).
 
-- a bucket that loses writes and has any trace, even if all its replicas are removed: former replicas may have copies;
-- a bucket with the trace of a transaction across buckets, if any `conflicts=none` bucket loses writes.
+A bucket is *affected* if it loses writes and has a trace. That holds even if all its replicas are removed, because
+former replicas may have copies. A bucket with the trace of a transaction across buckets is affected if any
+`conflicts=none` bucket loses writes. A bucket whose traces are unknown is assumed to have such a trace.
 
-Where the traces are unknown, every bucket counts as having both kinds. Members that have lost their disks (*emptied*
-members, `LostDisks`) lose the same writes as members that are removed by force.
+Members that have lost their disks (*emptied* members, `LostDisks`) count like members that are removed by force.
 """
 
 from __future__ import annotations
@@ -51,11 +51,12 @@ class Exposure(NamedTuple):
     spreads: bool
     """True if a transaction across buckets is affected, so its lost writes may belong to buckets not listed here."""
     replaced: list[bytes]
-    """Replaced buckets whose current keys are intact, but whose old keys, kept for a rollback, are affected."""
+    """Buckets that were replaced after the loss. Only their old keys, kept for a rollback, are affected."""
 
     @property
     def names(self) -> frozenset[bytes] | None:
-        """The buckets whose keys from before the loss must not be served; None means every `conflicts=none` bucket."""
+        """The buckets whose older keys must not be served after the disk loss. None means every `conflicts=none`
+        bucket."""
         return None if self.spreads else frozenset([*self.buckets, *self.replaced])
 
 
@@ -65,8 +66,7 @@ class LostDisks(NamedTuple):
     emptied: Mapping[int, int] = {}
     """Member → a ring version at which its disk was already lost."""
     version: int = 0
-    """`exposure` examines the disk losses up to this ring version. A later loss counts only in combination with
-    those."""
+    """`exposure` examines the disk losses up to this ring version, each together with all losses that came after it."""
     notes: Sequence[Traces] = ()
     silent: Sequence[int] = ()
     """The members that did not answer, so their traces are missing from `notes`."""
@@ -81,8 +81,8 @@ class LostDisks(NamedTuple):
             emptied = [member for member, one in self.emptied.items() if one >= until]
             traces = traces_by_name
             if all(member.number in emptied for member in metadata.ring.members):
-                # Every member has lost its disk. A key survives only if a member copied it between two losses, and that
-                # member then stored its traces. So ignore the answers that only say "unknown".
+                # Every member has lost its disk, so a key survives only if some member copied it between two losses.
+                # That member has recorded the key's traces, so members that report unknown traces can be ignored.
                 traces = _traces_by_name(metadata, [one for one in self.notes if one.all_before < COUNT_MAX])
             for name in _among(metadata, _lost_with(metadata, emptied), traces):
                 entry = metadata.bucket_epochs.entry(name)
@@ -131,7 +131,7 @@ def moves_any(
     """True if a `conflicts=none` bucket changes its n, regions or `conflicts`, and has keys from ring `version` or
     earlier.
 
-    Such a change would let new replicas serve keys that emptied members must not serve. Only the buckets in `names` are
+    New replicas would then serve those keys, although they may hold half a transaction. Only the buckets in `names` are
     checked, or all if it is None.
     """
     for name in {DEFAULTS, *before.buckets, *after.buckets, *table.buckets} if names is None else names:

@@ -39,7 +39,7 @@ APPLY: Final = 7
 DISCARD: Final = 8
 FORGET: Final = 9
 RESERVE: Final = 10
-"""Wait for the key's lock (`lock_table`), and read the key. With `w=1`, the proposer's unconfirmed copy is enough."""
+"""Wait for the key's lock (`lock_table`), and read the key. With `w=1`, the read may skip the Paxos round."""
 RELEASE: Final = 11
 """Release the key's lock without writing."""
 WRITE: Final = 12
@@ -76,16 +76,15 @@ def needs_sync(step: Step | None) -> bool:
     if step.action == COMMIT:
         return bool(step.keys)
     if step.action == APPLY:
-        return not step.lease_ms  # A nonzero `lease_ms` means that the sender syncs later.
+        return not step.lease_ms  # In an `APPLY`, `lease_ms` is a flag: the sender will request the sync later.
     return step.action in (PREPARE, GUARD, CHECK, ABORT, CONCLUDE)
 
 
 def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
-    """Choose the write whose key is the primary. Transactions on the same keys choose alike, so one of them always
-    wins.
+    """Choose the write whose key is the primary. Transactions on the same keys choose alike, so they cannot all abort.
 
-    A write that installs a prebuilt large collection (`node.pages.adoption`) is preferred, because it cannot be an
-    intent.
+    A write that installs a prebuilt large collection (`node.pages.adoption`) is preferred, because it cannot be stored
+    as an intent.
     """
     conditional = [write for write in writes if write.condition]
     return min(
@@ -121,10 +120,10 @@ class Watch(Protocol):
     """Reports a change of one key."""
 
     def wait(self, seen: Context, since_ms: int) -> None:
-        """Call the watch's `wake` once, when the key is newer than `seen`. The call may be lost, or come without a
-        change.
+        """Call the watch's `wake` once, when the key is newer than `seen`. The call may be lost, or be spurious.
 
-        Watches with a `since_ms` are woken one at a time, oldest first. The next one is woken after `wait` or `close`.
+        Watches with a nonzero `since_ms` form a queue, oldest first. The next is woken only when the previous one has
+        called `wait` again, or `close`.
         """
         ...
 
@@ -163,8 +162,8 @@ class Transactions(Protocol):
     def inquiry(self, labelled: PutRequest) -> PutRequest:
         """Return a put that finds out whether `labelled`, a put from `label`, was applied.
 
-        Its result is `done` if so. Otherwise it keeps `labelled` from ever running. To ask again, pass the returned
-        put.
+        If so, its result has `done` set. If not, it ensures that `labelled` never runs. To repeat the question, call
+        this method with the returned put.
         """
         ...
 

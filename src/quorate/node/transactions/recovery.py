@@ -114,8 +114,8 @@ class Recovery:
         blocked.pop(key, None)
 
     def _wait_ms(self, intent: Intent, write: WaitingRequest, since_ms: float) -> float:
-        """Return how long `write` waits before it aborts the transaction of `intent`. It must not time out while
-        waiting."""
+        """How long the blocked `write` waits before it aborts the transaction of `intent`. It must do so before it
+        times out."""
         step = write.request.step if isinstance(write.request, PutRequest) else None
         is_rival = step is not None and step.action == RESERVE
         if is_rival and intent.patience_ms > limits.ISOLATED_MS_MAX:
@@ -162,8 +162,8 @@ class Recovery:
             chunk = due[at : at + limits.FAN_OUT_REQUESTS_MAX]
             finished = await together(_started(self.finish(key, overdue)) for key, _, overdue in chunk)
             for (key, pending, overdue), done in zip(chunk, finished, strict=True):
-                # Remove the entry here. A write of the key normally does that, but none may come if the local copy is
-                # outdated.
+                # Remove the finished key from `_open`. A write of the key normally does that, but if this node's copy
+                # was merely outdated, no write may follow.
                 if done and overdue == pending and self._open.get(key) is pending:
                     del self._open[key]
 

@@ -138,8 +138,7 @@ class SnapshotPins:
             is_full = self._node.read_only_mode.lacks_space
             share.had_room |= not is_full
             is_used = share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS
-            # Keep the pin while it is in use. Close it if the disk has filled up, because a pin keeps old files from
-            # being deleted.
+            # Keep the pin while it is in use, unless the disk has filled up: a pin keeps old files from being deleted.
             if is_used and not (is_full and share.had_room):
                 ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
             elif self._shares.get(number) is share:

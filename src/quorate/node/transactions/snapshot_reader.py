@@ -2,9 +2,9 @@
 
 All replicas of a key are asked, and a majority must answer. A member that fails once is not asked again.
 
-A commit that only a minority had accepted appears in some majorities and not in others. So if the copies of a key with
-a commit differ, the reader keeps the first copies that it got. All of that transaction's keys then get the same
-verdict. The reader also keeps the copies of a large key that is read in parts.
+If only a minority has accepted a transaction's commit, two reads could disagree on whether it committed. So the reader
+caches the first copies that it gets of the key with that commit, and judges all of the transaction's keys by them. It
+also caches the copies of a large key that is read in parts.
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ class SnapshotReader:
         self._partitions = view.ring.partitions
         self._now_ms = now_ms
         self._abstains = {member: (set(one.abstains), set(one.abstains_elsewhere)) for member, one in pinned.items()}
-        """Each member that still answers → the partitions in which it may lack writes: (in this bucket, in other
-        buckets)."""
+        """For each member that still answers, the partitions in which it may lack writes: (in this bucket, in
+        others)."""
         self._window = 1
         """How many partitions the next read covers. It doubles while replies are not truncated."""
         self._disputed: Copies = {}

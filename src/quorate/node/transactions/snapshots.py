@@ -22,7 +22,7 @@ SNAPSHOT_LEASE_MS: Final = 60_000
 """A snapshot ends if it is not read for this long."""
 SNAPSHOT_PAUSE_MS_MAX: Final = 4_000
 SNAPSHOT_REST_FACTOR: Final = 4
-"""After pausing transactions, a member waits this many times as long before it pauses them again."""
+"""After a pause of transactions, a member allows no new pause for this many times that pause's length."""
 SNAPSHOT_ROWS_MAX: Final = 512
 SNAPSHOT_BYTES_MAX: Final = MIB
 """A reply to `SnapshotRead` ends once it has this many bytes, or `SNAPSHOT_ROWS_MAX` rows."""
@@ -55,7 +55,7 @@ class Snapshot(Protocol):
     """Reads one open snapshot. It is unusable after any failure."""
 
     async def entries(self, start: Place) -> tuple[list[Entry], Place | None] | Failure:
-        """Return the next live keys, perhaps none, and the position to continue at; None after the last key."""
+        """Return the next live keys, perhaps none, and the position to continue at. The position is None at the end."""
         ...
 
     async def entry(self, key: bytes) -> Entry | Failure: ...

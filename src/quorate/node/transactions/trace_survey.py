@@ -52,7 +52,8 @@ class TraceSurvey:
         peers.dispatch.register({TracesAsk: ignoring_age(self.on_ask), TracesReply: peers.dispatch.on_reply})
 
     def take(self, lost: Collection[int], remedy: Remedy, done: Callable[[Survey], None]) -> None:
-        """Survey all members except the `lost` ones. No message is sent if the answers cannot matter."""
+        """Ask all members except the `lost` ones which buckets have had transactions, unless the answers cannot
+        matter."""
         view = self._view
         if remedy.accept_partial_transactions or not view.has_registers:
             done(Survey())
@@ -71,7 +72,8 @@ class TraceSurvey:
         ask_for_traces(self._peers, asked, on_answers)
 
     def lost_disks(self, done: Callable[[LostDisks], None]) -> None:
-        """Find the members that have lost their disks. Only members that already report missing writes are asked."""
+        """Find the members that have lost their disks. Only members whose gossip says that they lack writes are
+        asked."""
         view = self._view
         if not view.has_registers:
             done(LostDisks())

@@ -60,8 +60,8 @@ class TracedBuckets:
             self._save()
 
     def on_ring(self) -> None:
-        """Note the buckets that may have had transactions before an upgrade. The ring lists them: old releases left no
-        traces."""
+        """Note the buckets that may have had transactions under an older release, which left no traces. The ring lists
+        those buckets."""
         migration = self._view.metadata.migration
         if migration is msgspec.UNSET:
             return

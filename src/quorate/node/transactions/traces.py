@@ -1,11 +1,11 @@
 """A *trace* is a flag in a record, which shows that a multi-key transaction has written the key.
 
-A transaction is half-applied only if some surviving key has its effect. So an intent (pending write) or commit record
-(`protocol`) sets the trace, and every later version of the key inherits it. Each node notes the buckets in which it has
-stored a trace (`traced_buckets`), and `partial_transactions` uses these notes when members are lost.
+When members are lost, `partial_transactions` must tell which buckets may hold half-applied transactions. So an intent
+(pending write) or a commit record (`protocol`) sets the trace, and every later version of the key inherits it. Each
+node notes the buckets in which it has stored a trace (`traced_buckets`).
 
 A flag in the ring would make a bucket's first transaction need a majority of all members. Looking for intents and
-commit records would miss a copy that got only the result, by repair.
+commit records would miss a replica that got only the final value, by repair.
 """
 
 from __future__ import annotations
@@ -46,8 +46,7 @@ UNKNOWN_TRACES: Final = Traces({}, COUNT_MAX)
 def trace_left_by(pending: Pending, key: bytes) -> int:
     """Return the trace that `pending` leaves in `key`. A transaction that writes only one key leaves none.
 
-    An intent names only the key that decides its transaction. If the transaction wrote further buckets, the commit
-    record in that key sets `ACROSS_BUCKETS` there.
+    An intent knows only its transaction's primary key. So some keys may lack `ACROSS_BUCKETS`, but the primary gets it.
     """
     others = [name[0] for commit_record in pending.commit_records for name in commit_record.keys]
     if pending.intent is not None and pending.intent.write:

@@ -37,7 +37,7 @@ class Withheld:
             plan, given_up = ring.transition, me in ring.stopped
             self._leaves_in_order = plan is not None and plan.stage == Stage.READ_NEW and me in plan.leaving
             self._leaves_in_order &= not given_up
-        else:  # `owes_since_ms` marks a node that was given up, but also one whose whole region left normally.
+        else:  # `owes_since_ms` is set for a node that was given up, but also if its whole region left normally.
             owes = any(gone.number == me and gone.owes_since_ms > LONG_AGO_MS for gone in ring.departed)
             given_up = owes and not self._leaves_in_order
         self.given_up = given_up and not self._ports.options.accept_partial_transactions

@@ -221,8 +221,8 @@ class Account:
         may = self.everything or any(covers(pattern, bucket) for pattern in patterns)
         if len(judged) >= BUCKETS_REMEMBERED_MAX:
             judged.clear()
-        # Cache only valid bucket names. Callers look up a key's raw prefix in this cache, and a key with an invalid
-        # prefix belongs to the default bucket, whose rights may differ.
+        # Cache only valid bucket names. Callers look up a key's unchecked `bucket:` prefix here, and a key with an
+        # invalid one belongs to the default bucket, whose rights may differ.
         if is_bucket_name(bucket):
             judged[bucket] = may
         return may

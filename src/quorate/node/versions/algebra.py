@@ -1,14 +1,13 @@
-"""Merges and updates the records of a full node, by extending `dynamo.versions.dotted_version_vectors`.
+"""Merges and updates records. It adds three things to `dynamo.versions.dotted_version_vectors`:
 
 - The members of collections (*elements*) merge beside the siblings (`node.crdt.merge`).
 - Several *attempts* at one write, such as retries, count as one. A write that replaces one of them *ends* them all, by
   listing their operation id in `Sibling.ended` (`node.retries.attempts`).
-- A string's expiry can change without a new version, and the later change wins. So a change never brings back an
-  overwritten value. `node.expiry.origins` passes changes on to *edits* of the value, such as APPEND; only for those
-  does the order of merges matter.
+- A string's TTL can change without a new version, so the change never brings back an overwritten value. The later
+  change wins. It also applies to *edits* of the value, such as APPEND (`node.expiry.origins`).
 
-A record's latest sibling is at least as late as every write that its clock covers. So `resolve_last_write_wins` after
-`sync` is still commutative, associative and idempotent, except beside late attempts, where it only converges.
+`sync`, with or without `resolve_last_write_wins`, is commutative, associative and idempotent. The exceptions are the
+TTLs of edits and late attempts: there the order of merges can matter, but replicas still converge.
 """
 
 from __future__ import annotations
@@ -133,8 +132,8 @@ def update(
                 continue
             if sibling.time >= time:
                 time = min(sibling.time + 1, TIME_MAX)
-            # Inherit the replaced sibling's ids. They go first, because a full list keeps its last entries, and the
-            # context's are newer.
+            # Take over the ids that the replaced sibling has ended. Put them first, because a full list drops its first
+            # entries and the context's ids are newer.
             ended = sibling.ended + ended
             if kind == TOMBSTONE and sibling.operation:
                 deleted = (*deleted, sibling.operation)[-ENDED_MAX:]
@@ -210,7 +209,7 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
     sent: siblings whose operation ids are still needed then stay, flagged as `losers`.
     """
     siblings = record.siblings
-    # A write to the collection has removed the winning sibling, so drop the losers too.
+    # Only losers remain, because a write to the collection has removed the winning sibling. Drop them too.
     if record.elements and siblings and all(map(is_loser, siblings)):
         return Record(record.clock, [], record.elements)
     if len(siblings) < 2:
@@ -226,8 +225,8 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
 def _winners(siblings: list[Sibling]) -> list[Sibling]:
     """The siblings that win under last-write-wins: normally only the latest.
 
-    If the latest is a late retry that another sibling has ended, both stay, and readers see the other one. Dropping the
-    retry instead could let three writes remove each other in a cycle.
+    If the latest is a late retry of a write that another sibling has replaced, both stay, and readers see that other
+    sibling. Dropping the retry could let three writes remove each other in a cycle.
     """
     latest = winner(siblings)
     shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
@@ -240,12 +239,11 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: bool) -> list[Sibling]:
-    """The losing `siblings` that must stay in the record, flagged as `losers`, because they hold operation ids that no
-    later sibling lists.
+    """The siblings that lost under last-write-wins but must stay, flagged as `losers`, because they hold operation ids
+    that are needed to recognise late retries.
 
-    A loser's own id counts only if its time is within the clock skew of the winner's; otherwise the winner is certainly
-    later. With `with_names`, hashed ids count too, and so does a full `ended` list, which may have dropped the winner's
-    id.
+    A loser's own id is needed only if its time is within the clock skew of the winner's. With `with_names`, a loser may
+    also stay for hashed ids, or for a full `ended` list, which may have dropped the winner's id.
     """
     is_in_doubt = with_names and is_later_attempt(winners[-1])
     listed = {entry for one in winners for entry in one.ended}

@@ -32,7 +32,7 @@ from quorate.node.versions.contexts import without_unread_strings
 from quorate.storage.element_types import PARTIAL, ObservedReset
 
 _fields_of: Final[Callable[[Context], Any]] = msgspec.structs.astuple
-"""Reads all fields at once, which costs compiled code as much as reading two."""
+"""Reads all fields of a `Context` at once. In compiled code, that is as cheap as reading two of them one by one."""
 _VERSION: Final = b"\x01"
 _CHECK_BYTES: Final = 4
 _ROOMY_ENTRIES_MAX: Final = 300

@@ -59,7 +59,7 @@ def client_context(record: Record, key_hash: int) -> Context:
 
 
 def with_shown(context: Context, siblings: list[Sibling]) -> Context:
-    """`context` for a client that has read `siblings`, but none of the other writes that its clock covers."""
+    """`context`, noting that its client was shown only `siblings`, although the clock may cover other writes."""
     clock = context.clock
     if not siblings:
         return Context(clock, context.time, context.key_hash, context.ended, context.marks, () if clock else None)
@@ -85,10 +85,10 @@ def before_last_events(clock: VersionVector, actors: tuple[Actor, ...]) -> Versi
 
 
 def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
-    """`seen`, with its clock lowered so that a put leaves the values that its client has not read.
+    """`seen`, with its clock lowered so that a put keeps the values that its client has not read.
 
-    These are expired values, and second rounds of puts that the client was not shown. A clock that covers a put also
-    covers its second round, even if the first round was overwritten before the read.
+    These are expired values, and the second rounds of puts that the client was not shown. Without this, a clock that
+    covers a put's overwritten first round would also cover its second.
     """
     seen = without_unread_strings(seen)
     shown = seen.shown
@@ -137,7 +137,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
         clock.pop(alias_of(sibling.actor, sibling.counter), None)
         if not before:
             clock.pop(sibling.actor, None)
-        # Only lower the entry: in data format 1, an earlier sibling of the same actor may have lowered it further.
+        # Never raise the entry. In data format 1, another sibling of this actor may have lowered it further.
         elif clock.get(sibling.actor, 0) > before:
             clock[sibling.actor] = before
     if record.elements:
@@ -156,7 +156,7 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
     known.update([sibling.operation for sibling in siblings if clock.get(sibling.actor, 0) >= sibling.counter])
     known.discard(0)
     attempts = {}
-    # The actors with a sibling that must stay uncovered. Their counters cannot be raised, because that would cover this
+    # The actors that have a sibling which the client has not seen. Raising their counters would wrongly cover that
     # sibling too (`dynamo.versions.aliases`).
     unseen: list[Actor] = []
     for sibling, representative in zip(siblings, representatives(siblings), strict=True):

@@ -1,13 +1,11 @@
-"""Flags *losers*: siblings that have lost under last-write-wins, but stay in the record for their operation ids.
+"""Flags *losers*: siblings that have lost under last-write-wins, but stay in the record so that retries are recognised.
 
-Readers see only the winner. The next write replaces both, and inherits the ids. Dropping a loser would lose two facts:
+Readers see only the winner. The next write replaces both, and inherits their operation ids. Dropping a loser would have
+two effects. A late retry of a write that the loser replaced could win over a later delete, if it came from a node with
+a fast clock. And a retry of the loser itself would be treated as replaced, although it lost only by timestamp and may
+really be the newer write.
 
-- Which retried writes the loser has replaced. A late retry of one of them, from a node with a fast clock, would then
-  win over a later delete.
-- That the loser lost only by timestamp. A retry of it would seem replaced, although the winner may really be the older
-  write.
-
-Rejected: the winner inherits the ids. A write that replaces the winner on another replica would drop them again.
+Rejected: the winner inherits the ids. They would be lost if another replica had already replaced the winner.
 """
 
 from __future__ import annotations

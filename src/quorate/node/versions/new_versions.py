@@ -103,8 +103,8 @@ _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
 
 class Redo:
-    """A put that its second round must write again. It removes the elements that the clock `keeps` covers, or all
-    elements if `keeps` is None."""
+    """A put that must be written again in its second round. It removes only the elements that the clock in `keeps`
+    covers, or all elements if `keeps` is None."""
 
     def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
         self.own = own
@@ -140,17 +140,16 @@ def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -
 
 
 def _is_named(own: Sibling, here: Record, told: Context) -> bool:
-    """True if a later write has read the put `own` and ended it, by listing a hash of its dot or id. `here` is the
-    local record, and `told` is what the replicas reported."""
+    """True if a later write has read and replaced the put `own`. That write lists a hash of the put's dot or id. `here`
+    is the local record, and `told` is what the replicas reported."""
     names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
     return any(name in told.ended or lists_as_ended(here, name) for name in names)
 
 
 def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -> bool:
-    """True if the put is missing from the local record `here` only because it lost by timestamp.
+    """True if the put is missing from the local record `here` only because another value had a later timestamp.
 
-    It may have lost to a value that it must replace, or to a late retry that such a value has ended. `new` is `here`
-    without the values that the put must replace, and `told` is what the replicas reported.
+    `new` is `here` without the values that the put must replace, and `told` is what the replicas reported.
     """
     if all(map(is_loser, new.siblings)):
         return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
@@ -202,8 +201,8 @@ def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
 
 
 def _as_later_round(made: Coordinated) -> Coordinated:
-    """Mark the new sibling in `made` as a second round, by giving it the next of the counters that its put has reserved
-    (`version_vectors.BLOCK`)."""
+    """Mark the new sibling in `made` as a second round, by adding 1 to its counter. Each put reserves spare counters
+    for this (`version_vectors.BLOCK`)."""
     result, record = made[0], decode_record(made[1])
     new = winner(record.siblings)
     if not new.operation or is_later_attempt(new):
@@ -270,8 +269,9 @@ class NodeVersions(NewVersions):
 
     def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
         if request.delete:
-            # While the bucket's `conflicts` setting is changing, a delete with a context is backdated, so that it
-            # cannot win over concurrent values (`node.buckets.conversion_rules`). Its `expiry_ms` holds the real time.
+            # While the bucket's `conflicts` is changing, a delete with a context must not win over concurrent values.
+            # So `_add` gives it an early timestamp, and `expiry_ms` keeps the current time
+            # (`node.buckets.conversion_rules`).
             is_backdated = not replaces_all and self.view.bucket_of(key).converting
             return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
         now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
@@ -319,8 +319,8 @@ class NodeVersions(NewVersions):
         return _with_origin(made, kept)
 
     def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
-        """The context `seen`, extended to end the puts that its client has read. Raises `CallerError` if a put with it
-        could make increments count twice."""
+        """Add the puts that the client has read to its context `seen`, so that later attempts at them are ignored.
+        Raises `CallerError` if a put with this context could make increments count twice."""
         if seen.marks or (record is not None and record.elements):
             self._refuse_inexact(record, seen)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
@@ -336,10 +336,10 @@ class NodeVersions(NewVersions):
     def _done_again(
         self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
     ) -> Coordinated:
-        """The outcome of a retry whose value this replica already holds, as the sibling `done`.
+        """Answer a retry whose value this replica already holds, as the sibling `done`.
 
-        Earlier attempts may still arrive with other dots. So `done` is rewritten to list its own operation id in
-        `ended`. The write that replaces it inherits that id, and so hides all attempts.
+        Earlier attempts may still arrive with other dots. So `done` gets its own operation id added to `ended`. Any
+        write that replaces `done` inherits that list, and so hides those attempts too.
         """
         operation = request.operation
         seen = None if request.context is None else without_unseen_rounds(record, request.context)
@@ -436,8 +436,8 @@ class NodeVersions(NewVersions):
             raise CallerError(_TAKEN)
         if event is not None:
             elements, resets = sent.elements, told.marks
-            # Give the put a later time if it could lose by timestamp. While the bucket's `conflicts` setting is
-            # changing, it could lose to any value (`node.buckets.conversion_rules`).
+            # Give the put a later timestamp if a reported version could beat it. While the bucket's `conflicts` is
+            # changing, always do so (`node.buckets.conversion_rules`).
             may_lose = event.time <= told.time or self.view.bucket_of(key).converting
             if may_lose or not set(told.ended).issubset(event.ended) or resets:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
@@ -476,18 +476,18 @@ class NodeVersions(NewVersions):
         return made[0], made[1], made[2], NO_PREVIOUS, False
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
-        """A copy of the sibling `event` with a new dot and a time later than `after`, and the record's new marker.
+        """Copy the sibling `event` with a new dot and a time later than `after`. Also returns the record's new marker.
 
-        The dot is the next counter that the put has reserved, if this node is sure that it is unused. Otherwise the
-        copy gets a new actor: for example if another node wrote `event`, or the clock `known` shows that its actor has
-        written elements since.
+        Each put reserves spare counters for its actor. The copy takes the next one if this node is sure that it is
+        unused, and otherwise gets a new actor. `known` is the record's clock.
         """
         actor, counter = event.actor, event.counter + 1
         vouched = vouches(marker, self._epochs.floor, self._member)
         own = member_of(actor) == self._member
         used = end_of_block(event.counter) < counter or known.get(actor, 0) >= counter
         if not (vouched and own) or marker > actor or used:
-            # Start the new actor at counter 2, not 1, which marks the sibling as a later attempt at its write.
+            # A first attempt would have counter 1. Counter 2 shows that this sibling is a later attempt at the same
+            # put.
             actor, counter = self._epochs.mint(), 2
             if not vouched:
                 marker = actor
@@ -515,8 +515,8 @@ class NodeVersions(NewVersions):
         actor, marker = self.actor_of(record, marker, minted)
         now_ms = self._clock.wall_ms()
         if record is not None and record.siblings and any(map(_spares_strings, changes)):
-            # Do not write as the actor of an expired string that stays in the record. Each sibling must remain its
-            # actor's latest write.
+            # An expired string stays in the record here, so do not reuse its actor: a sibling must be its actor's
+            # latest write.
             spared = [one.actor for one in spared_strings(record, now_ms, rules)]
             if actor in spared:
                 seen = {other: counter for other, counter in record.clock.items() if other not in spared}
@@ -525,8 +525,8 @@ class NodeVersions(NewVersions):
         return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
 
     def time_of_event(self, record: Record | None, now_ms: int, early_time: int) -> int:
-        """The HLC time for a write of elements. Normally that is now. A conditional write passes an `early_time` from
-        its lease, which is used if it can follow `record` (`node.leases.conditional_writes`)."""
+        """The HLC time for a write of elements: normally now. A conditional write proposes an `early_time`
+        (`node.leases.conditional_writes`), which is used if it is after the record's last write and any past expiry."""
         if early_time and can_follow(record, early_time, now_ms):
             return early_time
         return self._hybrid_clock.tick(now_ms, context_of(record).time)

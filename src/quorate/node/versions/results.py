@@ -33,7 +33,8 @@ from quorate.storage.element_types import Expiry
 
 
 def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
-    """The get result for `record`. `name` is the key's hash. `shows` lists the siblings' actors in the context."""
+    """The get result for `record`. `name` is the key's hash. With `shows`, the context lists which siblings were
+    read."""
     if record is None:
         return GetResult(Context({}, 0, name), [])
     if not record.elements:
@@ -56,7 +57,7 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
 
 
 def context_with_totals(record: Record, name: int, shows: bool) -> Context:
-    """The context of `record`, including the totals of its counter shards (`node.crdt.sums`)."""
+    """The context of `record`, including each actor's total in a counter (`node.crdt.sums`)."""
     marks = totals_in(record.elements) if shows else register_totals_in(record.elements)
     if record.elements and not record.siblings:
         return Context(record.clock, latest_time(record.elements), name, (), marks, () if shows else None)
@@ -65,7 +66,7 @@ def context_with_totals(record: Record, name: int, shows: bool) -> Context:
 
 
 def written_context(record: Record | None, name: int) -> Context:
-    """The context after a counter or collection write. Only a counter's has totals; clients get no other."""
+    """The context to return after a write to a counter or collection. Only for a counter does it include totals."""
     if record is None:
         return context_of(record, name)
     is_counter = bool(record.elements) and record.elements[-1].name <= COUNTER

@@ -14,7 +14,7 @@ EXPIRED_KEPT_MS: Final = 600_000
 """How long a collection's expired contents stay beside newer ones if all replicas are reachable, in case another node
 has extended their TTL (`node.expiry.key_epochs`)."""
 SUPERSEDED_KEPT_MS: Final = 10_000
-"""How long a collection's expired contents stay if the contents that followed them have expired too. It equals the
+"""How long a collection keeps expired elements if those written after their expiry have expired too. It equals the
 timeout of a write to another region."""
 NOTICED_WITHIN_MS: Final = 3_000
 """The time within which a node notices that a replica in its region is unreachable."""
@@ -27,7 +27,7 @@ class Rules:
         """True in a `conflicts=none` bucket, where no writes are concurrent."""
         self.last_write_wins = False
         self.apart_since_ms = apart_since_ms
-        """The Unix time since which a replica of the key has been, or was recently, unreachable; else 0. That replica
+        """The Unix time at which a replica of the key became unreachable, or 0 if none is or recently was. That replica
         may hold changes, such as a longer TTL, that have not arrived here."""
         self.misses_member = False
         """True if any member is unreachable, even one that is not a replica of the key."""

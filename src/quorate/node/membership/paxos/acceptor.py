@@ -51,8 +51,8 @@ class Acceptor:
         return self._ledger.hold(Promise(message.base, message.ballot, state.accepted))
 
     def on_accept(self, sender: int, message: Accept) -> Held[Reply]:
-        """Vote for the proposed ring, or refuse. Raises `PeerError` if it is invalid, or its ballot had another
-        ring."""
+        """Vote for the proposed ring, or refuse. Raises `PeerError` for an invalid ring, or a second one in a
+        ballot."""
         refused = self._refused(sender, message)
         if refused is not None:
             return refused
@@ -71,8 +71,7 @@ class Acceptor:
             raise PeerError(f"member {sender} asks for votes under {ballot}, which is not its own or out of bounds")
         known = state.ring.id
         if base.position < known.position:
-            # The refusal carries this node's ring, so it waits for the disk: a ring from `quorate force` may not be
-            # durable yet.
+            # Send this node's ring only once it is on disk. A ring set by `quorate force` may not be there yet.
             return self._ledger.hold(Refusal(base, ballot, Reason.OUTDATED, ring=state.ring))
         if base.position > known.position:
             return self._ledger.free(Refusal(base, ballot, Reason.BEHIND))

@@ -115,8 +115,7 @@ class RingChain:
     def learn(self, ring: RingValue) -> Held[Verdict]:
         """Adopt the decided `ring` if it is newer. Raises `PeerError` if it is invalid, or belongs to another cluster.
 
-        If the node knows the ring already, the result still waits for the disk, because the ring may not be durable
-        yet.
+        Even for a known ring, the caller must sync before using the result, because that ring may not be durable yet.
         """
         verdict = self._adopt(ring)
         rests_on_disk = verdict in (Verdict.ADOPTED, Verdict.KNOWN)

@@ -184,7 +184,7 @@ class RingDecisions:
         return attempt
 
     def _keep(self, request: _Request, ring: RingValue) -> None:
-        """Report success for `request`, whose change was decided, once its ring or the newer `ring` is durable here."""
+        """Report that `request` succeeded, as soon as this node has stored a ring that includes the change."""
         assert request.proposed is not None
         if self._chain.confirmed.position >= request.proposed.position:
             self._finish(None)

@@ -31,11 +31,11 @@ class Memory(IntEnum):
     """The node may have forgotten a vote on the next ring, but on no later one. It abstains until that ring is
     decided."""
     RECOVERED = 3
-    """The node once lost its votes, and may vote again. It becomes LOST again if it adopts a ring that `quorate force`
-    may have made before that loss (`voting_rights`)."""
+    """The node once lost its votes, but has recovered and may vote. It becomes LOST again if it adopts a ring from
+    `quorate force` that may predate the loss, because it may have voted on that ring (`voting_rights`)."""
     FOUNDING = 4
-    """The node started empty but may vote, because all other voters did too, so the cluster seems new. If a ring
-    arrives that skips a version, the cluster was not new, and the node becomes LOST."""
+    """The node and all other voters started empty, so the cluster seems new, and the node may vote. If a ring arrives
+    that skips a version, the cluster was not new, and the node becomes LOST."""
 
 
 class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -176,7 +176,7 @@ class RecoveryAnswer(PeerMessage, frozen=True, tag=37):
     ring: RingValue | None = None
     """The sender's ring, if it is newer than `base`."""
     quiet: bool = False
-    """True if the sender's ring is `base`, and it neither holds a vote nor is counting votes as a proposer."""
+    """True if the sender's ring is `base`, it has accepted no successor, and it is not collecting votes for one."""
     lost: bool = False
     """True if the sender has no record of earlier votes either: it is `Memory.LOST` or `Memory.FOUNDING`."""
     promised: Ballot = NO_BALLOT

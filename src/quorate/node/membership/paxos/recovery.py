@@ -105,7 +105,7 @@ class RecoveryRound:
 
     @property
     def reminds(self) -> bool:
-        """True if a voter that is not wiped has answered. That ends the asker's own wiped state."""
+        """True if a voter that is not wiped has answered, so that this node stops counting as wiped."""
         return bool(self._blank or self._quiet or self._lost)
 
     @property

@@ -1,9 +1,9 @@
-"""Lets a node that has lost its disk vote again: asks the other voters by the rules of `recovery`, and answers them.
+"""Lets a node that has lost its disk vote on ring changes again, by asking the other voters (the rules: `recovery`).
 
 Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring could miss
 writes (`plans.advance`), so the node serves only after it has found the current one.
 
-If some voters stay unreachable for `PATIENCE_MS`, a majority at the same ring is enough to serve, though not to vote.
+If some voters stay unreachable for `PATIENCE_MS`, it serves (but does not vote) once a majority reports the same ring.
 Otherwise one lost disk and one node down would block writes. This has a risk. If this node and an unreachable one
 decided a newer ring, that ring stays unknown until the other node returns. Reads under the newer ring may then miss
 writes that were acknowledged in the meantime.

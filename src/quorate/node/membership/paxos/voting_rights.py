@@ -38,7 +38,8 @@ from quorate.node.membership.plans.stages import FORCED_VERSIONS
 
 
 def adopted(state: LedgerState, ring: RingValue) -> LedgerState:
-    """Return the Paxos state after adopting the newer `ring`. Its `memory` says whether the member may now vote."""
+    """Return the Paxos state after adopting the newer `ring`. The result's `memory` says whether the member may
+    vote."""
     memory, known = Memory(state.memory), state.ring
     assert ring.position > known.position
     if memory is Memory.WHOLE:
@@ -51,8 +52,8 @@ def adopted(state: LedgerState, ring: RingValue) -> LedgerState:
 
 
 def forced(state: LedgerState, ring: RingValue) -> LedgerState:
-    """Return the Paxos state after this member forces `ring`. It may vote, since it cannot have seen that ring
-    before."""
+    """Return the Paxos state after this member forces `ring`. The ring is new, so the member has no votes on it to
+    forget."""
     memory = Memory(state.memory)
     return LedgerState(ring, memory) if memory is Memory.WHOLE else recovered_by_force(ring)
 
@@ -75,11 +76,11 @@ def recovered(state: LedgerState, recovery: RecoveryRound) -> LedgerState:
 
 
 def _younger_from(state: LedgerState) -> int:
-    """Return the lowest base version from which a forced ring is known to postdate this member's loss of votes.
+    """Return the lowest version such that a ring forced from it is known to postdate this member's loss of votes.
 
-    `state.younger_from` is 0 if the member abstains, or if an older release stored the state. The member then recovered
-    at its current ring or earlier, so the next version is safe. For the founder of a new cluster, the current version
-    is safe too, because all voters have answered from it.
+    If `state.younger_from` is not set (the member abstains, or an older release stored the state), that is the version
+    after the member's current ring. For the founder of a new cluster it is the current version, because all voters have
+    reported that they are at it.
     """
     return state.younger_from or state.ring.version + (state.memory != Memory.FOUNDING)
 

@@ -131,7 +131,7 @@ def may_advance(
 
 
 def readers_away(placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]) -> Waiting | None:
-    """Return the unreachable old replicas whose confirmations the stage READ_NEW would need to end, or None.
+    """Return the unreachable old replicas that would keep the plan from leaving READ_NEW, or None.
 
     If there are any, the plan should stay in READ_OLD, where it can still be aborted.
     """
@@ -169,7 +169,7 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
 
 
 def _concerned(placements: JointPlacements, quorums: Sequence[Quorum]) -> Iterable[tuple[Change, int, list[Quorum]]]:
-    """Yield ((old replicas, new replicas), number of partitions, their quorums) for all that the plan changes."""
+    """For each replica set that the plan affects, yield ((old, new replicas), number of partitions, quorums)."""
     for scheme in dict.fromkeys(quorum.scheme for quorum in quorums):
         alike = [quorum for quorum in quorums if quorum.scheme == scheme]
         changed = [quorum for quorum in alike if quorum.former is not None]
@@ -182,9 +182,9 @@ def _awaited(
 ) -> list[int]:
     """Return the new replicas in `pair` whose bootstrap the plan must still wait for.
 
-    `whole` are the members that have finished, and `spared` the unreachable ones that are not joining. If the replicas
-    store the data already, and only become the bucket's first region, `spared` ones are skipped once a majority has
-    finished. That is enough because commands such as pop read a majority there.
+    `whole` are the members that have finished, and `spared` the unreachable ones that are not joining. If the plan only
+    changes which region orders a bucket's pops, a majority of the replicas is enough, because pops read a majority. The
+    plan then does not wait for those in `spared`.
     """
     if not placements.moves_only_leases(alike[0].scheme, pair):
         return _unfilled(pair, whole, spared, alike)

@@ -1,9 +1,9 @@
 """Tracks how this node copies the partitions that it gains during a *plan*, a staged change of the ring.
 
-In the stage READ_OLD, each partition that this node gains, or whose n, r or w changes, is compared with its old
-replicas, the *sources*. A comparison is ordinary anti-entropy: it fetches what this node lacks, and resumes cheaply
-after a crash. It counts only if both nodes used the plan's ring when it began (`advance`, rule S). When every partition
-has been compared with enough sources, the node records that durably and reports it.
+While reads still use the old replicas (the stage READ_OLD), this node runs anti-entropy with them, its *sources*. It
+does so for each partition that it gains, or whose n, r or w changes. A comparison counts only if both nodes used the
+plan's ring when it began (`advance`, rule S). When every partition has been compared with enough sources, the node
+records that durably and reports it.
 
 Data from another region crosses the slow link only once. The first new replica in the preference list fetches it, and
 the other new replicas in that region fetch it from the first. They stop waiting if no partition arrives for
@@ -38,7 +38,8 @@ ROWS_MAX: Final = 64
 """The most rows in a report. Each row is a group of partitions that wait for the same members."""
 
 Part = tuple[Scheme, int]
-"""One partition of the buckets that share a replica placement (`dynamo.ring.schemes`)."""
+"""A replica placement (`dynamo.ring.schemes`) and a partition number. Buckets with one placement are copied
+together."""
 
 
 class PlanBootstrap:
@@ -56,7 +57,7 @@ class PlanBootstrap:
         self._bootstrap = node.bootstrap
         self._on_bootstrapped = on_bootstrapped
         self._rank: RingRank = NOT_BOOTSTRAPPED
-        """The ring that began the current plan, as (number of forced changes, version)."""
+        """Identifies the current plan by its first ring: (count of `quorate force` changes, ring version)."""
         self.total = 0
         self.waiting: dict[Part, dict[int, bool]] = {}
         """For each unfinished partition, maps each member compared so far to whether that member's copy was
@@ -96,7 +97,8 @@ class PlanBootstrap:
     def _is_due(self, peer: int, placed: JointPlacement, compared: Mapping[int, bool]) -> bool:
         """True if the partition should be compared with `peer` now.
 
-        If all sources are in other regions, this node first compares only with its region's first new replica.
+        If all old replicas are in other regions, only one new replica in this region fetches from them at first. The
+        others copy from that one.
         """
         before, after = placed.bootstrap
         first = self._peers.first_usable(after)

@@ -48,8 +48,8 @@ check."""
 UNASKED: Final = 0
 """The `id` of a progress report that a member sends without being asked."""
 BARRED: Final = (COUNT_MAX, 0)
-"""A member vetoes the next stage by sending this as `StandingReply.bootstrapped`. The value matches no real plan, so
-the member also counts as not having finished its bootstrap."""
+"""A member vetoes the next stage by sending this as `StandingReply.bootstrapped`. It matches no real plan, so it never
+counts as a finished bootstrap."""
 RANK_DELAY_MS: Final = 2_000.0
 STANDING_TIMEOUT_MS: Final = 1_000
 LEAVER_PATIENCE_MS: Final = 60_000.0
@@ -88,8 +88,8 @@ class PlanDriver:
         """When the list of obstacles, `_blocked`, last changed. Set to infinity after logging it, so that it is logged
         once."""
         self._all_usable_ms = 0.0
-        """When a check last found no unreachable member blocking a change of a bucket's `conflicts` mode.
-        `CONVERSION_PATIENCE_MS` counts from this time."""
+        """When a check last found that no unreachable member blocks a change of a bucket's `conflicts` mode. The change
+        is aborted `CONVERSION_PATIENCE_MS` later."""
         self._soon = False
         self._reported: dict[int, StandingReply] = {}
         """The members' latest reports on the current plan."""

@@ -109,8 +109,8 @@ def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: Memb
 
 
 def removal_of(view: NodeView, lost: Collection[int], may_plan: bool = True) -> str:
-    """Return the command that removes the `lost` members. It assumes that a plan that can be aborted is aborted
-    first."""
+    """Return the shell command that removes the `lost` members. If the running plan can be aborted, the command is the
+    one to run after `quorate abort`."""
     before = view.joint.reads_before
     members = view.read_ring.members if before else view.ring.members
     return removal(members, lost, [quorum.before.n if before else quorum.n for quorum in view.quorums], may_plan)

@@ -157,7 +157,7 @@ def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str
 
 
 def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quorum]) -> Plan:
-    """Plan to give a region a new name, or its first one. No data moves. Raises `CallerError`."""
+    """Plan to rename a region, or to name one that has no name yet. No data moves. Raises `CallerError`."""
     check_steady(ring)
     known = members_by_region(ring.members)
     if region not in known and not region:
@@ -188,8 +188,8 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
     if ring.transition is not None:
         given_up += ring.transition.stopped
         read = ring.transition.before if ring.transition.reads_before else ring.transition.after
-        # End the running plan without raising the version. A forced ring must be exactly `FORCED_VERSIONS` above the
-        # last real ring, because `paxos.voting_rights` relies on that difference.
+        # End the running plan without raising the version. `paxos.voting_rights` relies on a forced ring being exactly
+        # `FORCED_VERSIONS` above the ring that it replaces.
         owing = [*ring.transition.leaving, *ring.transition.joining]
         steady = msgspec.structs.replace(steady_ring(ring, read, owing), version=ring.version)
     survivors = [member for member in steady.members if member.number not in given_up]
@@ -205,7 +205,7 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
 def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
     """Return the ring that begins `plan`. Raises `CallerError` if `ring` is not the version that the plan was based on.
 
-    If no replica changes, the stages are skipped and the final ring is returned, unless `staged` is true.
+    If no replica changes and `staged` is false, return the plan's final ring instead.
     """
     check_steady(ring)
     if ring.version != plan.version:
@@ -213,8 +213,7 @@ def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
             f"plan {plan.id} was made for ring version {plan.version}, and it is {ring.version} now: plan again"
         )
     joint = begin(ring, plan.id, plan.after, plan.stopped)
-    # Skip the stages only if no replica changes for any possible n. The result then does not depend on which buckets
-    # exist.
+    # A plan that changes no replica, for any possible n, needs no transition: return its final ring at once.
     placements = JointPlacements(joint)
     if staged or any(placements.changes(n) for n in range(1, min(REPLICAS_MAX, len(joint.members)) + 1)):
         return joint

@@ -275,8 +275,8 @@ class Reconfiguration:
         found, buckets = plan_with_copies(present, lambda used: self._planned(present.ring, change, used))
         if change.kind == "rename":
             check_unnamed(change.region or "", buckets)
-            # Check the new name too. A bucket may still list a lost region of that name, and would move here without
-            # its data.
+            # Refuse the new name if a bucket still lists a lost region of that name: the bucket would be assigned to
+            # the renamed region, which lacks its data.
             if present.ring.further:
                 check_unnamed(change.by, buckets)
         else:
@@ -338,7 +338,7 @@ class Reconfiguration:
         return [member.number for member in members_in(self._view.ring.members, change.region)]
 
     def _members_called(self, name: str) -> list[int]:
-        """Return the number of the member called `name`, or the numbers of all workers of that host."""
+        """Return the numbers of the members that `name` stands for: one member, or all workers of a host."""
         members = self._view.ring.members
         found = called(members, name)
         if not found:

@@ -38,7 +38,7 @@ def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[i
 
 
 def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
-    """Return the names of the `lost` members for use in a command. If all workers of a host are lost, name the host."""
+    """Return the names of the `lost` members for a command. Members that share a host, if all lost, get one name."""
     names: list[str] = []
     for name, workers in by_host(members, lambda member: (member.name, member.host)):
         gone = [member.name for member in workers if member.number in lost]
@@ -49,8 +49,8 @@ def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
 def shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence[int]) -> str:
     """Return an error text if going from `before` to `after` leaves too few members or hosts, or else "".
 
-    There are too few if their number falls, and ends below some n in `counts`. Each region is checked separately. A
-    region that leaves as a whole is ignored, because the other regions have its data.
+    Too few means fewer than before, and fewer than some n in `counts`. Each region is checked separately. A region that
+    leaves as a whole is ignored, because the other regions have its data.
     """
     regions, left = members_by_region(before), members_by_region(after)
     several = len({**regions, **left}) > 1

@@ -58,7 +58,7 @@ def refused_for_good(metadata: ClusterMetadata) -> list[Risk]:
 
 
 def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
-    """Return the buckets that refuse requests, or could lose acknowledged writes with one host."""
+    """Return the buckets that refuse requests, or would lose acknowledged writes if a single host were lost."""
     ring = metadata.ring
     host_of = {member.number: member.host for member in ring.members}
     region_of = {member.number: member.region for member in ring.members}

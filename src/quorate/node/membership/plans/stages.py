@@ -19,8 +19,8 @@ from quorate.base.members import Departed, Member
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, Transition, side_of
 
 FORCED_VERSIONS = 1 << 20
-"""`quorate force` raises the ring version by this much, to get past any version that the lost members may have decided
-unseen. At one change a minute, they would need two years to get that far."""
+"""`quorate force` raises the ring version by this much, so that it exceeds any version that the lost members may have
+reached on their own. At one change a minute, they would need two years to catch up."""
 LONG_AGO_MS = 1
 
 
@@ -77,9 +77,8 @@ def next_stage(ring: StagedRing, away: Collection[int] = (), wall_ms: int = LONG
 def abort(ring: StagedRing) -> StagedRing:
     """Return the ring that cancels the current plan. Raises `CallerError` if there is none, or it has reached READ_NEW.
 
-    Every write acknowledged so far is on the old replicas, or in hints for them. A joining node may hold such hints, so
-    it is allowed to connect later and deliver them. Its other data came from the members, so it is recorded as having
-    left long ago, and does not delay the removal of tombstones.
+    No write is lost: each is on the old replicas, or in hints for them. A joining node may connect later to deliver its
+    hints. It is recorded as having left long ago, so that the removal of tombstones does not wait for it.
     """
     transition = ring.transition
     if transition is None:

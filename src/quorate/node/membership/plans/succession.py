@@ -77,8 +77,8 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
         # Rename in one step. During a plan, the old and the new name would look like two regions.
         return replace(present, ring=steady_ring(present.ring, plan.after))
     plan = replace(plan, after=with_deciding_region(wanted, side_of(present.ring), plan.after))
-    # Try out the plan's first ring, to see whether it changes any quorum. It can do so without a new n, r or w: if
-    # several regions vote together, adding or removing one changes the size of their majority.
+    # Build the plan's first ring, to see whether any quorum changes. Even with the same n, r and w, a quorum that spans
+    # regions changes when a region is added or removed.
     begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
     # During the plan, both the old and the new regions exist, so the limit applies to them together.
     check_regions(begun.ring.members)
@@ -95,9 +95,10 @@ def _changes_first(begun: ClusterMetadata) -> bool:
 
 
 def _bootstrap_next_first(begun: ClusterMetadata) -> ClusterMetadata:
-    """If the plan moves a bucket's leases to another region, record that this region must first copy from the old one.
+    """If the plan moves a bucket's leases to another region, note in the ring that the new region must first copy the
+    data.
 
-    The flag is stored in the ring rather than derived, because plans that older releases began do no such copying.
+    The note is needed because plans begun by older releases skip that copy.
     """
     transition = begun.ring.transition
     if transition is None or not _changes_first(begun):
@@ -213,8 +214,7 @@ def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
     """
     was, now = before.ring.transition, after.ring.transition
     if freed := set(before.bucket_epochs.closed or ()) - after.bucket_epochs.buckets.keys():
-        # Exempt these buckets from the check: no member holds any of their data, so their quorums may change without a
-        # plan.
+        # These buckets are known to be empty on every member, so their quorums may change without a plan.
         kept = {name: one for name, one in before.buckets.buckets.items() if name not in freed}
         kept |= {name: one for name, one in after.buckets.buckets.items() if name in freed}
         before = replace(before, buckets=replace(before.buckets, buckets=kept))

@@ -1,12 +1,12 @@
 """A mark-and-sweep garbage collector for pages. It removes those that no record or hint needs, and verifies the rest.
 
-For each key, it notes the stored roots in a *guard*, and waits for `PAGES_KEPT_MS`, so that readers and messages with
-an older record can finish. Trees that are used during the wait are noted too. Then it marks these trees, and removes
-all other pages, parents first. No other node is involved.
+For each key, it notes the roots of the stored trees in a *guard*, and waits for `PAGES_KEPT_MS`, so that readers and
+messages with an older record can finish. Trees that are used during the wait are noted too. Then it marks these trees,
+and removes all other pages, parents first. No other node is involved.
 
-A key is due when half its size has been written, so the cost per write does not grow with the collection. A busy key
-with many small members waits longer. A slow walk over all keys with pages finds those that were deleted or have moved,
-and verifies each key once per `sweep_interval_ms`.
+A key is collected once the bytes written to it reach half its size, so the cost per write does not grow with the
+collection. A busy key with many small members waits longer. A slow scan of all keys with pages finds those that were
+deleted or have moved, and verifies each key once per `sweep_interval_ms`.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ log: Final = logging.getLogger(__name__)
 _WRITTEN_BYTES_MIN: Final = 32 * KIB
 _BUSY_ROWS_MIN: Final = 4_096
 _BUSY_BYTES_PER_ROW: Final = 128
-"""The extra garbage per row that a key with more than `_BUSY_ROWS_MIN` rows may have while it is being written."""
+"""A key that is still being written, and has over `_BUSY_ROWS_MIN` rows, may gather this much more garbage per row."""
 _KEYS_AT_ONCE_MAX: Final = 1_024
 _PAUSE_MS: Final = 1.0
 _MARKED_AT_ONCE: Final = 16
@@ -59,7 +59,8 @@ class PageCollector:
         self._store.on_written = self._begin
 
     def start(self) -> None:
-        """Load the page logs, and start collecting if there are pages. Raises `StorageError`."""
+        """Load the logs of page changes from disk, and start the collector if this node has pages. Raises
+        `StorageError`."""
         self._store.logs.load(self._ports.engine)
         if self._store.logs.by_key or self._owner_from(PAGES) is not None:
             self._begin()
@@ -134,8 +135,8 @@ class PageCollector:
             return None
 
     def _held_roots(self, key: bytes) -> list[bytes]:
-        """The roots of all trees that this node needs for `key`. Raises `StorageError`, even for a damaged record,
-        because its repair will probably need the same pages."""
+        """The roots of all trees that this node needs for `key`. Raises `StorageError`, also if the record is damaged.
+        Its pages are then kept, because the repaired record will probably need them."""
         stored = self._storage.records.read(key, remember=False)
         roots = [] if stored is None else roots_in(stored[2])
         for replica in list(self._storage.hints.by_replica):
@@ -160,7 +161,8 @@ class PageCollector:
         await pause(self._ports, PAGES_KEPT_MS)
         waits = 0
         for key, number in own.items():
-            # Wait until older entries have left the page log: they may patch pages that the guard does not protect.
+            # Wait for the key's older entries in the page log (`page_logs`) to be removed. They may be patches to pages
+            # that this collection would delete.
             while self._store.logs.has_older(key, number) and waits < _LOG_WAITS_MAX:
                 waits += 1
                 await pause(self._ports, _LOG_WAIT_MS)

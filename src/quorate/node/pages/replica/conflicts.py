@@ -19,7 +19,7 @@ _HOLDERS: Final = range(CONFLICT, CONFLICT - CONFLICT_SCANS_MAX, -1)
 
 
 class ConflictReplies:
-    """Computes these replies. Each may scan a whole collection, so at most `CONFLICT_SCANS_MAX` run concurrently."""
+    """Computes conflict replies. Each may scan a whole collection, so at most `CONFLICT_SCANS_MAX` run at once."""
 
     def __init__(self, ports: Ports, store: PageStore) -> None:
         self._ports = ports
@@ -27,7 +27,8 @@ class ConflictReplies:
         self._free = list(_HOLDERS)
 
     def tell(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
-        """Reply with what conflicts with the put, or else refuse it, so that this copy does not count."""
+        """Reply with what conflicts with the put. If that fails, reply with an error, which does not count towards
+        W."""
         if (found := told_by_trees(conflict)) is not None:
             reply(found)
         elif self._free:

@@ -23,7 +23,8 @@ from quorate.node.versions.write_rules import Rules
 PRECOMPUTATIONS_MAX: Final = 8
 """How often one write is precomputed while its record keeps changing. After that, it runs in one long step."""
 _UNSAVED_PAGES_MAX: Final = 1_024
-"""Up to this many new pages stay in memory, to be stored with the record and sent ahead of it."""
+"""Up to this many new pages stay in memory until the write stores its record. If there are more, they are saved
+early."""
 _HOLDER: Final = 0
 _TOO_LATE: Final = Failure(
     "unavailable", "the write could not be prepared in time; change fewer members in one command"
@@ -87,7 +88,7 @@ async def _precompute(
 
 
 def select(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _Then) -> None:
-    """Wait for a filtered tree, but only for half the time left until `ends_ms`: the write needs the rest."""
+    """Wait for the filtered collection `wanted`, but leave half the time until `ends_ms` for the write itself."""
     waiting = [then]
 
     def end(failure: Failure | None) -> None:

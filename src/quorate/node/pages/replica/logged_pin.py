@@ -1,4 +1,5 @@
-"""A snapshot of the engine that also shows the pages which exist only in logs (`page_logs`)."""
+"""A snapshot of the storage engine that also shows the pages of large collections that are still only in a log
+(`page_logs`)."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""The page logs of all keys on this node (`node.pages.page_log`). Every entry is both in memory and in the engine.
+"""Holds each busy key's log of changed pages (`node.pages.page_log`). Every entry is both in memory and on disk.
 
-A *round* is one pass of `writer`, which stores the logged pages that are still `needed`. Invariants:
-- A key's entries are removed newest first, and only while none of its pages is `needed`. So after a crash, every patch
-  still has the page that it applies to.
-- A stored page has a logged child only while that child is `needed`. After a restart, all logged pages are.
+A *round* is one pass of `writer`, which stores in full the logged pages that are still in use (`needed`). Invariants: a
+key's entries are removed newest first, and only while none of its pages is `needed`, so after a crash every patch still
+has the page that it applies to. And a logged page that a stored page refers to is always `needed`. After a restart, all
+logged pages count as `needed`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ _ENTRY_BYTES: Final = 150
 _PAGE_BYTES: Final = 110
 """Python's memory overhead for one log entry (`_ENTRY_BYTES`), and for each page in it."""
 _BUSY_WRITES: Final = 4
-"""A key is logged after this many writes in one round. With fewer, hardly any page is replaced before it is stored."""
+"""A key's page changes are logged once it has had this many writes in one round. With fewer, a log would save
+little."""
 _OWN_BYTES_MAX: Final = PAGE_LOGS_BYTES_MAX // 4 * 3
 """The share of the logs' memory for this node's own writes. The rest is for peers' entries, which save more work."""
 _number: Final = attrgetter("number")
@@ -96,7 +97,8 @@ class PageLogs:
                 log.need(root)
 
     def seal(self, key: bytes, roots: Iterable[bytes]) -> None:
-        """Mark the key's current entries for removal. The trees `roots`, and any used from now on, are kept."""
+        """Mark the key's current entries for removal. Pages under `roots`, and any used from now on, will be stored
+        first."""
         self.by_key[key].sealed = self.number
         self.need(key, roots)
 

@@ -79,11 +79,12 @@ class PagedPuts:
         context: Context | None,
         make: Callable[[Record], Coordinated],
     ) -> Coordinated:
-        """Remove the elements that `replaced` covers. `make` runs the put on a small substitute for `record`."""
+        """Remove the elements that the clock `replaced` covers. `make` runs the put on a small substitute for
+        `record`."""
         since = 0 if context is None else context.since
         stored, members = puts.staying(pages, record, replaced, since), puts.unread_stand_ins(record, since)
         kept = stored
-        if members:  # Expired members stay, so the put records no counter resets for them.
+        if members:  # The put leaves expired members in place, so it must not reset their counters.
             record = puts.without_older(pages, record, since)
             kept = puts.staying(pages, record, replaced)
         members += puts.stand_ins(record, kept, replaced)
@@ -97,8 +98,8 @@ class PagedPuts:
             made = make(puts.partial_record_of(record, members + sums + observed))
             return made, puts.resets_after(record, decode_record(made[1]), reset_tops, replaced)
 
-        # A put need not record resets of its own actor's counters. So first try the actor that this node would reuse
-        # (`marker`), which is possible only if none of that actor's elements stay.
+        # A put records resets only for other actors' counters. So first try to write as the actor `marker`, which this
+        # node may reuse only if the put removes all of that actor's elements.
         trees = puts.trees_of(record)
         has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
         if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
@@ -109,7 +110,7 @@ class PagedPuts:
         return self._stored(pages, made, stored, resets)
 
     def _second_round(self, key: bytes, found: Previous, first: FirstRound, last_write_wins: bool) -> Coordinated:
-        """Run the second round. It keeps members that no replica reported, or whose actors' members the first kept."""
+        """Repeat a put, to replace values that it had missed (`node.plain.second_round`)."""
         body, told, reset = first
         versions, sent = self._new_versions, decode_record(body)
         here = found[0] or sent
@@ -140,7 +141,7 @@ class PagedPuts:
         )
 
     def _after(self, pages: PageSet, record: Record, reset: Record) -> Record:
-        """`record` with the `reset_trees` of `reset`, and only the members that survive a merge with it."""
+        """`record` without the members that a merge with `reset` would remove, and with the `reset_trees` of both."""
         merged = self._store.synced(pages.key, record, reset)
         members = puts.trees_of(_paged(pages, merged, layout.fanout_of(reset)))
         resets = reset_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)

@@ -1,6 +1,7 @@
-"""Builds *selections*, filtered copies of a tree (`node.pages.selections`), in steps, and caches each key's latest.
+"""Builds *selections*: filtered copies of a large collection's page tree (`node.pages.selections`).
 
-Their pages are stored like any others, but no record refers to them. `collector` removes them once they are unused.
+It works in short steps, and caches each key's latest selections. No record refers to their pages, so `collector`
+removes them once they are unused.
 """
 
 from __future__ import annotations
@@ -81,7 +82,7 @@ class Selector:
         store, key, name = self._store, wanted.pages.key, (wanted.top.name, wanted.selection)
         earlier = store.selections(key).get(name)
         made = earlier if earlier is not None and earlier[0] == wanted.top else await self._made(wanted, earlier)
-        if isinstance(made, Failure) and earlier is not None:  # Other nodes no longer have the earlier tree.
+        if isinstance(made, Failure) and earlier is not None:  # Updating the cached selection failed: start afresh.
             made = await self._made(wanted, None)
         if isinstance(made, Failure):
             return made
@@ -111,5 +112,6 @@ class Selector:
         return top, edit.top
 
     def _stored_roots(self, key: bytes, tops: Iterable[Element | None]) -> list[bytes]:
-        """The roots of those trees that are stored here. Only a replica stores the tree that was filtered."""
+        """The root pages of those trees in `tops` that this node stores. Only a replica of the key stores the
+        unfiltered tree."""
         return [root for top in tops if top is not None for root in roots_of((top,)) if self._store.keeps(key, root)]

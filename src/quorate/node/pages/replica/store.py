@@ -55,10 +55,10 @@ _URGENT: Final = 1 << 62
 _WAITS_MAX: Final = 4
 _MERGING: Final = -1
 _MERGED: Final = -2
-"""The holders for a merge that is running in steps (`_MERGING`), and for the last finished one."""
+"""The holder numbers of a running multi-step merge (`_MERGING`), and of the last finished one (`_MERGED`)."""
 SELECTING: Final = -3
 _SELECTED: Final = -4
-"""The holders for a filtered tree (`node.pages.selections`) that is being built, and for the finished ones."""
+"""The holder numbers of filtered copies of a collection (`node.pages.selections`): in progress, and finished."""
 CONFLICT: Final = -5
 """This holder and all lower numbers are for the scans that compute replies to conflicting puts (`conflicts`)."""
 
@@ -72,7 +72,8 @@ class Guard:
         self.roots = dict.fromkeys(roots)
         """The roots of trees that must survive whole."""
         self.added: set[bytes] = set()
-        """The pages written since the guard was created. Their children are in this set too, or below `roots`."""
+        """The pages written since the collection began. Their children are in this set too, or in the trees of
+        `roots`."""
 
 
 def _ignore(*arguments: object) -> None:
@@ -101,7 +102,7 @@ class PageStore:
         self.logs = PageLogs(commits)
         self._on_read: Callable[[bytes, bytes], None] = self.logs.use
         self._early: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
-        """Peers' log entries that build on trees which this node does not have yet."""
+        """Pages pushed by peers that arrived before the trees they build on. `take_early` retries them."""
         self.may_log: Callable[[bytes], bool] = _never
         """Returns True if a key's pages may be logged. `PageTransfer` sets this and the other network callbacks."""
         self._last_roots: dict[bytes, list[bytes]] = {}
@@ -128,7 +129,7 @@ class PageStore:
         """For each storage key, the last merge that ran in steps. The next merge builds on its result."""
         self._merging: set[bytes] = set()
         self._selections: dict[bytes, Selections] = {}
-        """For each storage key, the latest filtered trees that were built in steps (`node.pages.selections`)."""
+        """For each storage key, the latest filtered copies of its collection (`node.pages.selections`)."""
 
     def of(self, key: bytes) -> PageSet:
         return PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
@@ -159,7 +160,8 @@ class PageStore:
         self._restore(key, [page])
 
     def restore(self, error: StorageError) -> None:
-        """Call this when a write fails. If pages were missing, it fetches them, and has the key's others verified."""
+        """Call this when a write fails. If pages were missing, it fetches them, and has the key's other pages
+        verified."""
         if isinstance(error, PagesMissing):
             self._restore(error.pages.key, error.ids)
 
@@ -222,7 +224,7 @@ class PageStore:
             self.logs.need(key, [root])
 
     def begin_guard(self, key: bytes, roots: list[bytes]) -> None:
-        """Protect the key's trees from a garbage collection that begins now. `roots` must outlast the page log."""
+        """Protect the trees `roots` from a garbage collection that begins now, and have their logged pages stored."""
         self.guards[key] = Guard(roots)
         self.logs.need(key, roots)
 
@@ -237,7 +239,8 @@ class PageStore:
         return missing
 
     def _note_stored(self, key: bytes, roots: list[bytes]) -> None:
-        self._last_roots[key] = roots[-2:]  # The trees of members come last.
+        # Keep only the last two, because a record lists its members' trees after any others.
+        self._last_roots[key] = roots[-2:]
         if len(self._last_roots) > PAGED_KEYS_NOTED_MAX:
             self._last_roots.clear()
 
@@ -284,7 +287,7 @@ class PageStore:
             steps = merging(self.of(key), own, record, self._last_merge(key))
             return next(islice(steps, SHORT_MERGE_STEPS, None), None) is not None
         except PagesMissing:
-            return False  # The merge itself will restore the damaged page.
+            return False  # Missing pages are handled later, when the merge itself runs.
 
     async def prepare_merge(self, key: bytes, record: Record, pause: Callable[[], Wait[None]]) -> bool:
         """Merge `record` with this node's in steps, and keep the result for `synced`. Returns False if that fails."""
@@ -322,7 +325,8 @@ class PageStore:
         return self._merges.get(key)
 
     def selections(self, key: bytes) -> Selections:
-        """A copy of the key's cached filtered trees (`node.pages.selections`). Empty if their pages may be gone."""
+        """A copy of the key's cached selections (`node.pages.selections`). Empty if their pages may have been
+        collected."""
         return dict(self._selections.get(key, {})) if _SELECTED in self._holders(key) else {}
 
     def keep_selections(self, key: bytes, selections: Selections, roots: list[bytes]) -> None:
@@ -404,7 +408,8 @@ class PageStore:
         self.stage(key, [page], children)
 
     def commit(self, pages: PageSet, record: Record) -> PagesPush | None:
-        """Queue the new pages of `record`. Returns the message to send ahead of the record, if they fit into one."""
+        """Queue the new pages of `record` for writing. Returns a message that takes them to the other replicas ahead of
+        the record, or None if there are none or too many."""
         key, own = pages.key, roots_of(record.elements)
         roots = own + pages.shown
         if not roots:
@@ -421,7 +426,7 @@ class PageStore:
         return PagesPush(key, sources, made) if made and fits else None
 
     def _new_pages(self, pages: PageSet, roots: list[bytes]) -> tuple[list[bytes], list[bytes], list[Made]]:
-        """The roots of the stored trees that `roots` build on, the ids of their new pages, and those pages."""
+        """Return (roots of the stored trees that `roots` build on, ids of the new pages, the new pages)."""
         sources = list(pages.sources)
         for root in roots:
             if root not in pages.made and root not in sources:
@@ -472,7 +477,8 @@ class PageStore:
                 self.put_all(key, list(built), list(built.values()), sources)
 
     def take_early(self, key: bytes) -> None:
-        """After a fetch, retry peers' log entries that came too early, or a busy key might never catch up."""
+        """Retry the key's pushed pages that arrived before the trees they build on. Call it after fetching pages, or
+        this node might never catch up with a busy key."""
         for _ in range(len(self._early)):
             push = self._early.popleft()
             if push.key == key:
@@ -481,7 +487,8 @@ class PageStore:
                 self._early.append(push)
 
     def put_all(self, key: bytes, ids: list[bytes], pages: list[bytes], below: list[bytes]) -> None:
-        """Store `pages`, children first. Any other child must be in the trees `below`, checked with `keeps`."""
+        """Store `pages`, children first. Children that are not among them must be in the already stored trees
+        `below`."""
         if not ids:
             return
         prefix, size_bytes = page_key(key), 0
@@ -503,11 +510,13 @@ class PageStore:
         if written is not None:
             return
         if len(self.written) > PAGED_KEYS_NOTED_MAX:
-            del self.written[next(iter(self.written))]  # The collector's slow walk will still find that key.
+            # The collector's periodic scan of all keys will still find the dropped key.
+            del self.written[next(iter(self.written))]
         self.on_written()
 
     def store_needed(self, key: bytes) -> None:
-        """Move one needed page from the key's log to the engine. Its logged children then become needed."""
+        """Move one page that must be kept (`needed`) from the key's log to the engine. Its logged children are due
+        next."""
         own = self.logs.by_key[key]
         page = own.needed.popitem()[0]
         try:

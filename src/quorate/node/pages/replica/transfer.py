@@ -1,8 +1,8 @@
-"""Moves pages between nodes. The other messages carry only the small record of a large collection.
+"""Moves the pages of large collections between nodes. Other messages carry only the small record with their roots.
 
-A writer sends its new pages ahead of the record, so the receiver usually has them all. Otherwise the message waits
-while the receiver fetches the missing pages in batches, or prepares a long merge. To the other protocols, this looks
-like a slow network. If the message times out, the pages stay for the next message about the key.
+A writer sends its new pages ahead of the record, so the receiver usually has them all. Otherwise the message with the
+record waits while the receiver fetches the missing pages, or prepares a long merge. To the other protocols, this looks
+like a slow network. If the message times out, the fetched pages are kept for the next message about the key.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ log: Final = logging.getLogger(__name__)
 
 _GONE: Final = Failure("unavailable", "no replica has sent a part of the collection; it may have changed meanwhile")
 _PATIENT_MISSES: Final = 3
-"""After this many misses, a reader also prefetches other pages, twice as many each time."""
+"""Once a read has met missing pages this many times, it also prefetches others, twice as many each time."""
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
 _Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
@@ -77,7 +77,8 @@ class PageTransfer:
     # --- sending ---
 
     def may_log(self, key: bytes) -> bool:
-        """True if `key` may use a `page_log`. Not across regions: they often lack the page that a patch applies to."""
+        """True if pages of `key` may be sent as patches (`page_log`). False if other regions store the key, because
+        they often lack the page that a patch applies to."""
         return not self._view.placement_of(key).far
 
     def _on_ask(self, member: int, message: PagesAsk, age_ms: float) -> None:
@@ -166,7 +167,7 @@ class PageTransfer:
             if not has_more:
                 del self._waiting[key]
             try:
-                done(fetched)  # Deliver the waiting message before the next merge makes it wait again.
+                done(fetched)  # Before the next fetch, whose merge could make this message wait again.
             finally:
                 if has_more:
                     self._ports.scheduler.call_soon(lambda: self._begin(key))
@@ -178,7 +179,7 @@ class PageTransfer:
                 if not self._read_only_mode.reason:
                     self._store.take_early(key)
             except StorageError:
-                # The records that follow will find their pages missing, and fetch them.
+                # Safe to ignore: the next message about the key fetches any pages that are missing.
                 self._ports.count("records_not_repaired")
             return merged is None or await self._store.prepare_merge(key, merged, lambda: pause(self._ports, 0))
 
@@ -280,7 +281,7 @@ class PageTransfer:
 
 
 def _neighbours(pages: PageSet, ids: Sequence[bytes]) -> list[bytes]:
-    """Further missing pages to prefetch. A script restarts after each miss, so it must not miss pages one by one."""
+    """Further missing pages to prefetch. A Lua script restarts at each missing page, so single fetches are slow."""
     if pages.misses <= _PATIENT_MISSES:
         return []
     most = 2 << min(pages.misses - _PATIENT_MISSES, _PREFETCHED_DOUBLINGS_MAX)

@@ -1,7 +1,7 @@
-"""Stores the trees that this node builds for large writes (`node.pages.adoption`), and offers them to the replicas.
+"""Stores the pages of a large collection while this node builds it, and offers them to the key's replicas.
 
-The replicas fetch a tree while it grows, so the write that adopts it moves no pages. A replica that falls behind is
-skipped, and fetches the tree when it gets the record.
+The replicas fetch the pages as they are built, so the final write (`node.pages.adoption`) sends none. A replica that
+falls behind is skipped, and fetches the pages when it gets the record.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ class TreeBuilder:
         self._node = node
         self.fanout = node.ports.options.page_fanout
         self._last: dict[bytes, Dot] = {}
-        """The dot of the last tree for each storage key. A new actor for every tree would make the key's clock grow."""
+        """The dot of the last collection built for each key. Its actor is reused, so that the key's clock does not
+        grow."""
 
     def begin(self, key: bytes, clock: VersionVector, time: int) -> _NewTree:
         node = self._node

@@ -56,7 +56,7 @@ class PageWriter:
         try:
             roots = self._roots_of(key) if self._is_on() else []
         except (StorageError, DamagedRecord):
-            roots = list(self._logs.by_key[key].pages)  # Keep all pages, because repair may need any of them.
+            roots = list(self._logs.by_key[key].pages)  # The record cannot be read, so keep all its pages.
         self._logs.seal(key, roots)
 
     async def _write(self, key: bytes) -> None:

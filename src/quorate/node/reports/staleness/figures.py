@@ -89,8 +89,8 @@ def _freshness(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
             "fresh_within_ms": dict.fromkeys(FRESH_SHARES, 0.0),
         }
     elsewhere = [seen / trials for seen in list(accumulate(counts.by_time))[: len(TIMES_MS)]]
-    # One read in n runs on the write's coordinator and is always fresh. `counts` covers only the other reads, so
-    # convert each target share to a share of those.
+    # `counts` omits the one read in n that runs on the write's coordinator, which is always fresh. So scale each target
+    # share to the remaining reads.
     within = {name: _time_of(counts.lags, 1.0 - (1.0 - share) * n / (n - 1)) for name, share in FRESH_SHARES.items()}
     return {
         "certain": False,

@@ -8,10 +8,11 @@ much longer it took than the fastest one (`net.age`).
 
 Only the halving is an assumption, and it is wrong by at most half of the shortest round trip. The replica's work and
 all unknown delays count as `away`, so writes seem to become visible later than they do. Halving every round trip would
-hide the tail that matters.
+hide the slowest one-way delays, which cause stale reads.
 
 Figures cover the last one or two *windows* of `STALENESS_GENERATION_MS`. Histogram buckets add an error of up to an
-eighth. Delays are drawn independently, so large read quorums look fresher than they are when whole nodes stall.
+eighth. The estimate of stale reads samples each delay independently, so it is too optimistic for large read quorums
+when whole nodes stall.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Answers requests for staleness figures, by running Monte Carlo `trials` on this node's measured latencies.
+"""Estimates how likely a read is to be stale, by Monte Carlo simulation (`trials`) of this node's measured latencies.
 
 One computation runs at a time, in slices of about a millisecond, and its result is reused for `STALENESS_KEPT_MS`.
 Round trips to peers do not show how long the coordinator's local write takes, so this module times a few local commits.
@@ -63,7 +63,7 @@ class Staleness:
         self._running = False
 
     def ask(self, bucket: bytes, reply: Reply) -> None:
-        """Reply with the figures of `bucket`, or of the default properties if it is empty."""
+        """Reply with the staleness estimate for `bucket`. An empty name selects the default bucket settings."""
         try:
             if bucket:
                 check_bucket_name(bucket)

@@ -1,13 +1,12 @@
-"""Simulates many pairs of a write and a read, with latencies drawn from the measurements (Monte Carlo).
+"""Estimates how stale reads are, by Monte Carlo simulation with the measured latencies.
 
-The model is that of Bailis et al. (VLDB 2012, §5), with two differences that follow this store: the coordinator is a
-replica, and a read asks only R replicas, including its coordinator.
+The model is that of Bailis et al. (VLDB 2012, §5), adapted to this store: the coordinator is a replica, and a read asks
+only R replicas, including its coordinator.
 
-A trial's *lag* is how long after the write's acknowledgement a read must begin to see it. Each *trial*, one write and
-one read, draws its latencies once, and gives the lag for every R and W. So a larger quorum never gets a longer lag by
-chance.
+A *trial* is one write and one read. Its *lag* is how long after the write's acknowledgement the read must begin to see
+it. A trial uses the same latencies for every R and W, so a larger quorum never gets a longer lag by chance.
 
-A read on the write's own coordinator always sees it. Trials cover only the other reads, and `figures` adds those.
+Trials leave out reads on the write's own coordinator, which are never stale. `figures` accounts for them.
 """
 
 from __future__ import annotations
