@@ -82,6 +82,7 @@ _CHILD = """
 import asyncio, sys
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tcp import TcpTransport
+from quorate.node.messages import CODEC
 from tests.peer_cluster import RecordingHandler, SeededRng, credentials, make_identity, make_member
 from tests.transport_peers import TLS
 async def main():

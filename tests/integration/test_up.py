@@ -119,7 +119,7 @@ def test_people_are_told_what_to_try_next(tmp_path: Path) -> None:
     assert process.returncode == 0
     assert f"n1  clients 127.0.0.1:{port + 1}  HTTP 127.0.0.1:{port + 101}  peers 127.0.0.1:{port + 201}" in told
     assert f"quorate get carts alice --node 127.0.0.1:{port + 1}" in told
-    assert "http" not in told
+    assert f"http://127.0.0.1:{port + 101}/ui/" in told
     assert all(line.startswith("n1 │ ") for line in log.splitlines() if line[:1] == "n")
 
 

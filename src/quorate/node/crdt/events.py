@@ -258,8 +258,8 @@ class ElementEvent:
         return [one for one in strings if after_ms < one.expiry_ms <= self.now_ms]
 
     def _siblings_with(self, string: Sibling) -> list[Sibling]:
-        """The siblings after the event has written `string`. It replaces all others, except that a patch or copy keeps
-        expired strings whose TTL another node may have extended."""
+        """The siblings after the event has written `string`, which replaces all others. If `string` is not `BLIND`
+        (after a patch, for example), `spared` stays too: expired strings whose TTL another node may have extended."""
         kept = self.kept if self.merges else NOTHING_KEPT
         kept = kept.changed(self.time, self.now_ms, self.expiry_ms) if self.sets_expiry else kept
         blind = bool(string.kind & BLIND)

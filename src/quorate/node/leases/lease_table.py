@@ -154,8 +154,8 @@ class LeaseTable:
         return grant.is_granted
 
     def needs_completions(self, granted: Grant, now_ms: float) -> bool:
-        """True if an earlier lease on the key may have left a pop or GETDEL in doubt. One that was never ended
-        counts."""
+        """True if an earlier lease on the key may have left a pop or GETDEL in doubt. If `granted` is a `WRITE` or
+        `MOVE` lease, any other `WRITE` lease that was granted and has not been ended is assumed to have done so."""
         if now_ms < max(self._all_in_doubt_ms, self._in_doubt.get(granted.key, now_ms)):
             return True
         writes = self._by_key.get((granted.key, WRITE)) if granted.mode <= MOVE else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from quorate.base.members import Member
@@ -62,18 +63,12 @@ class RingService:
         """The cluster secrets in the previous ring, to detect when a rotation drops the old one."""
         self.decisions = decisions = RingDecisions(node)
         self._recovery = VoterRecovery(node)
-        self.gossip = gossip = GossipRounds(
-            node.ports,
-            node.rings,
-            own,
-            software,
-            lambda: node.bootstrap.lacks_writes() or bool(node.storage.emptied.notice),
-            node.peers.clocks.on_time,
-        )
+        lacks_writes = partial(_lacks_writes, node)
+        gossip = GossipRounds(node.ports, node.rings, own, software, lacks_writes, node.peers.clocks.on_time)
+        self.gossip = gossip
         self.plan_bootstrap = PlanBootstrap(node, self._on_bootstrapped)
         self.conversion = Conversion(node, self.plan_bootstrap)
-        driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
-        self._plan_driver = driver
+        self._plan_driver = driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
         self.candidates = Candidates(node)
         self._survey = TraceSurvey(node.ports, node.view, node.peers, node.storage, node.bootstrap, gossip.facts_of)
         self._emptied = EmptiedCheck(node.ports, node.view, node.peers, node.rings, node.storage, node.bootstrap)
@@ -194,3 +189,7 @@ class RingService:
         self.gossip.bootstrapped = rank
         self.gossip.on_ring()
         self._plan_driver.report()
+
+
+def _lacks_writes(node: NodeContext) -> bool:
+    return node.bootstrap.lacks_writes() or bool(node.storage.emptied.notice)

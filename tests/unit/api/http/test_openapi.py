@@ -94,7 +94,7 @@ def test_the_design_has_every_call() -> None:
 def test_every_problem_that_is_raised_is_declared_by_some_route() -> None:
     """The kinds that the code names, against the table of kinds, and their statuses against the routes."""
     named: set[str] = set()
-    for path in HTTP.glob("*.py"):
+    for path in HTTP.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Constant) and node.value in PROBLEMS and path.name != "problems.py":
                 named.add(str(node.value))
