@@ -294,3 +294,18 @@ def test_a_misspelled_bucket_replaces_no_export(shared_cluster: Cluster, tmp_pat
     assert shared_cluster.cli("export", "ctiies", "--allow-empty").returncode == 0
     assert shared_cluster.cli("bucket", "set", "cities", "ttl=60").returncode == 0
     assert (shared_cluster.cli("export", "cities", str(path)).returncode, path.read_text()) == (0, "")
+
+
+def test_a_table_that_is_gone_replaces_no_export(shared_cluster: Cluster, tmp_path: Path) -> None:
+    path = tmp_path / "orders.jsonl"
+    path.write_text("earlier")
+    # A deleted table leaves its bucket's properties behind.
+    assert shared_cluster.cli("bucket", "set", "dynamodb.gone", "conflicts=none").returncode == 0
+    assert (shared_cluster.cli("export", "dynamodb.gone", str(path)).returncode, path.read_text()) == (4, "earlier")
+
+
+def test_the_wrong_kind_of_target_is_refused(shared_cluster: Cluster, tmp_path: Path) -> None:
+    assert shared_cluster.cli("export", "b", f"{tmp_path}/folder/", "--allow-empty").returncode == 2
+    refused = shared_cluster.cli("restore", str(tmp_path), "--bucket", "b", "--as", "dynamodb.orders", "--replace")
+    assert (refused.returncode, b"table" in refused.stderr) == (2, True)
+    assert not list(tmp_path.iterdir())

@@ -30,6 +30,8 @@ class LocalPath(click.Path):
                 param,
                 ctx,
             )
+        if isinstance(value, str) and value.endswith("/") and not self.dir_okay:  # `Path` would drop the slash.
+            self.fail(f"{value!r} names a folder. Name a file", param, ctx)
         return super().convert(value, param, ctx)
 
 

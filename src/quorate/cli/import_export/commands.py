@@ -69,11 +69,11 @@ patience_option = click.option(
     "  quorate import dynamodb.orders AWSDynamoDB/01693467621041-039fcf72\n"
     "  quorate import redis://127.0.0.1:6379",
 )
-@click.argument("bucket", metavar="(URL | BUCKET")
+@click.argument("bucket", metavar="URL|BUCKET")
 @click.argument(
     "file",
     required=False,
-    metavar="FILE)",
+    metavar="[FILE]",
     type=PathOrS3(exists=True, allow_dash=True),
 )
 @click.option("--key", "key_field", metavar="FIELD", help="Import rows of another program, with their keys in FIELD.")
@@ -258,6 +258,7 @@ def export_command(
     or none. For S3, and for stdout if conflicts=none, it is first written to the temporary folder (TMPDIR).
 
     If BUCKET has no keys and no properties, its name may be misspelled: FILE stays as it is, and the exit code is 4.
+    The same holds for a DynamoDB table that has been deleted.
     """
     name, patience = bucket_bytes(bucket), Patience(patience_s)
     access = partial(ClusterAccess, node, password, patience.attempt_ms)
@@ -268,6 +269,8 @@ def export_command(
         count = asyncio.run(_export(access, name, out, is_stream, accepts_partial, concurrency, patience))
         if not (count or allow_empty):
             with Link(node, password) as link:
+                if name.startswith(BUCKET_PREFIX):  # Even an empty table has a key, its description.
+                    raise NotFound("nothing was exported: this table does not exist. Check its name")
                 if not has_properties(link, name):
                     raise NotFound(f"nothing was exported: {unknown_bucket(name)}, or add --allow-empty")
     if as_json:

@@ -61,6 +61,7 @@ from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.dynamo.ring.buckets import BucketSettings
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.pages.layout import roots_in
 from quorate.node.restore.merged_backups import Source
 from quorate.server.backups.object_store import ObjectStore
@@ -209,7 +210,10 @@ def _buckets(bucket: str | None, new_name: str | None, both_modes: bool) -> tupl
     if new_name is not None and bucket is None:
         raise click.UsageError("--as renames one bucket: name it with --bucket")
     source = bucket_bytes(bucket) if bucket is not None else b""
-    return source, bucket_bytes(new_name) if new_name is not None else source
+    target = bucket_bytes(new_name) if new_name is not None else source
+    if target.startswith(BUCKET_PREFIX) and not source.startswith(BUCKET_PREFIX):
+        raise click.UsageError("--as names a DynamoDB table, but --bucket does not. A table can hold only items")
+    return source, target
 
 
 def _check_empty(empty: bool, target: bytes) -> None:
