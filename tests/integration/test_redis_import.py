@@ -110,7 +110,8 @@ def test_all_types_arrive_and_a_second_run_catches_up(
     redis.delete("plain")
     redis.srem("wide:set", 7)
     redis.config_set("requirepass", "p@ss")
-    assert run_import(f"redis://:wrong@127.0.0.1:{port}")[0] == 1
+    code, result = run_import(f"redis://:wrong@127.0.0.1:{port}")
+    assert (code, "WRONGPASS" in result) == (1, True)
     code, result = run_import(f"redis://:p%40ss@127.0.0.1:{port}")
     assert (code, result["deleted"], result["updated"], result["compared"]) == (0, 1, 4, 12)
     reads = ["GET plain", "INCR all:number", "GET all:lookalike", "HGETALL wide:hash", "SMEMBERS wide:set"]

@@ -157,6 +157,8 @@ def run(arguments: list[str]) -> int:
     except click.exceptions.Exit as end:
         return end.exit_code
     except click.ClickException as error:
+        if arguments[:1] in (["user"], ["secret"]) and error.message.startswith("Got unexpected extra argument"):
+            error.message = "Too many arguments. They are not repeated here, in case one is a password."
         shown = io.StringIO()
         error.show(shown)
         click.echo(printable(without_passwords(shown.getvalue())), nl=False, err=True)

@@ -46,6 +46,8 @@ def test_in_an_address(capsys, closed_port, address):
     "arguments",
     [
         ["status", "--user", SECRET],
+        ["user", "set", "ann", SECRET],
+        ["user", "password", "ann", SECRET],
         ["status", ADDRESSES[0]],
         [ADDRESSES[0]],
         ["import", "b", ADDRESSES[0]],
@@ -64,6 +66,10 @@ def test_as_a_user_name(caplog, login):
     session = Session(password="sesame")
     session.raw(*login)
     assert "user=(unknown)" in caplog.text and SECRET not in caplog.text
+
+
+def test_as_an_option_of_hello():
+    assert SECRET not in Session().error("HELLO", 3, SECRET)
 
 
 def test_in_the_url_of_an_action(caplog):

@@ -73,8 +73,8 @@ def _hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, 
             name = checked_name(arguments[at + 1])
             at += 2
         else:
-            shown = arguments[at][:32].decode("latin-1")
-            raise CallerError(f"syntax error in HELLO option '{shown}'; there are: AUTH user password, SETNAME name")
+            # The option is not repeated, because it may be a password without its AUTH.
+            raise CallerError("syntax error in HELLO option; there are: AUTH user password, SETNAME name")
     return credentials, name
 
 

@@ -117,8 +117,7 @@ class Server:
     def _exchange(self, role: str, payload: bytes | bytearray, count: int) -> Iterator[Any]:
         try:
             if role not in self._open:
-                self._open[role] = self._connect(), hiredis.Reader()
-                self._greet(role)
+                self._open_connection(role)
             connected, reader = self._open[role]
             connected.settimeout(REPLY_TIMEOUT_S)
             connected.sendall(payload)
@@ -138,6 +137,15 @@ class Server:
             raise Unavailable(f"{self.name} does not answer: {reason(error)}{advice}") from None
         except hiredis.ProtocolError:
             raise PeerError(f"{self.name} does not speak the Redis protocol") from None
+
+    def _open_connection(self, role: str) -> None:
+        self._open[role] = self._connect(), hiredis.Reader()
+        try:
+            self._greet(role)
+        except QuorateError:
+            # Otherwise the next command would run without the login, or in the wrong database.
+            self._open.pop(role)[0].close()
+            raise
 
     def _greet(self, role: str) -> None:
         for command in self._greeting:

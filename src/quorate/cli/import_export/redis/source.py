@@ -53,8 +53,8 @@ class Source:
                 raise ValueError
         except ValueError:
             raise CallerError(
-                "a Redis URL is redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://… for TLS. "
-                "Percent-encode special characters in the password"
+                "a Redis URL is redis://HOST[:PORT][/DATABASE], or rediss://… for TLS. To log in, put "
+                "[USER]:PASSWORD@ before HOST, and percent-encode special characters in the password"
             ) from None
         is_encrypted = parts.scheme in ("rediss", "valkeys")
         if any(tls) and not is_encrypted:
