@@ -147,6 +147,10 @@ def split_storage_key(stored: bytes) -> tuple[int, bytes, bytes]:
     return stored[0] << 8 | stored[1], stored[3:end], stored[end:]
 
 
+def bucket_of_storage_key(stored: bytes) -> bytes:
+    return stored[3 : 3 + stored[2]]
+
+
 def is_storage_key(stored: bytes, partitions: int) -> bool:
     """True if `stored` is a well-formed storage key. A key in the wrong partition is harmless, and passes."""
     return len(stored) > 3 and 0 < stored[2] <= len(stored) - 3 and stored[0] << 8 | stored[1] < partitions

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.base.keyspace import split_storage_key
+from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_LAST_WRITE_WINS, FLAG_REGISTER
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists, Replicas
@@ -227,7 +227,7 @@ class ClusterView:
 
     def bucket_of(self, key: bytes) -> BucketView:
         """Return the view of the bucket that a storage key belongs to."""
-        return self.bucket(split_storage_key(key)[1])
+        return self.bucket(bucket_of_storage_key(key))
 
     def placement_of(self, key: bytes) -> Placement:
         """Return the placement of a storage key. Raises `IndexError` if the key names no partition."""

@@ -18,6 +18,7 @@ from quorate.base.keyspace import (
     ALL_BUCKETS,
     bucket_epoch_of,
     bucket_name,
+    bucket_of_storage_key,
     is_storage_key,
     split_storage_key,
     storage_key,
@@ -153,7 +154,7 @@ class _Rescue:
             async for chunk in self._streamer.hints(replica):
                 for copy in chunk.copies:
                     is_key = is_storage_key(copy.key, self._node.view.ring.partitions)
-                    if is_key and (span := await self._late_span(split_storage_key(copy.key)[1])) is not None:
+                    if is_key and (span := await self._late_span(bucket_of_storage_key(copy.key))) is not None:
                         self._copy(copy, span)
         async for prefix in self._streamer.buckets():
             if (span := await self._late_span(prefix[3:])) is not None:

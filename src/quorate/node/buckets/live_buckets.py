@@ -20,7 +20,13 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.failure import Code, Failure
-from quorate.base.keyspace import bucket_name, is_same_key, key_hash, split_storage_key, storage_key
+from quorate.base.keyspace import (
+    bucket_name,
+    bucket_of_storage_key,
+    is_same_key,
+    key_hash,
+    storage_key,
+)
 from quorate.dynamo.quorum.requests import GetRequest
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.versions.record import Context
@@ -135,7 +141,7 @@ class LiveBuckets:
     def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
         """True if the bucket of `key` was deleted or replaced. The caller must then fail the `waiting` requests with
         `RETIRED`. This wraps their reply callbacks, so that those that had no effect restart in the live epoch."""
-        if not self._view.bucket_epochs.is_retired(split_storage_key(key)[1]):
+        if not self._view.bucket_epochs.is_retired(bucket_of_storage_key(key)):
             return False
         ended = [one for one in waiting if _needs_live(one.request)]
         for one in ended:

@@ -22,7 +22,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
-from quorate.base.keyspace import bucket_name, bucket_prefixes, prefix_end, split_storage_key
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key, bucket_prefixes, prefix_end
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.ring.buckets import BucketSettings
@@ -161,7 +161,7 @@ class VacantBuckets:
         node = self._node
         if self._view.version < version or not self._is_settled():
             return []
-        used = {bucket_name(split_storage_key(key)[1]) for key in node.queues.waiting}
+        used = {bucket_name(bucket_of_storage_key(key)) for key in node.queues.waiting}
         try:
             node.storage.commits.flush()
             used |= await self._with_records(names)

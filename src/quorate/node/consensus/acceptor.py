@@ -78,7 +78,8 @@ class Acceptor:
     def on_accept(self, member: int, message: RegisterAccept, age_ms: float) -> None:
         key, body = message.key, message.body
         register = register_of_peer(body)
-        _check_ballot(member, register.ballot, message.ring_version)
+        ballot = register.ballot
+        _check_ballot(member, ballot, message.ring_version)
         held = self._held_for(member, message, age_ms)
         if held is None:
             return
@@ -100,7 +101,7 @@ class Acceptor:
             )
             return
         promised = self._registers.promised(key, held)
-        if register.ballot < promised:
+        if ballot < promised:
             self._send(member, RegisterReply(message.id, Status.OUTBID, promised))
             return
         reply = (member, RegisterReply(message.id, _OK))

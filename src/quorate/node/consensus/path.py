@@ -138,7 +138,9 @@ class RegisterGet(ExtendedGet):
             super()._fail()
 
     def _finish(self) -> int:
-        return self._ask_proposer() if self.behind(next(iter(self.answers.values()))) else super()._finish()
+        if len(self.digests) > 1 and self.behind(next(iter(self.answers.values()))):
+            return self._ask_proposer()
+        return super()._finish()
 
     def _conclude(self, record: Record | None) -> int:
         if is_being_written(self.merged):

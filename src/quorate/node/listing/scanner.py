@@ -5,7 +5,15 @@ from __future__ import annotations
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import ALL_BUCKETS, is_storage_key, listed_key, prefix_end, split_storage_key, storage_key
+from quorate.base.keyspace import (
+    ALL_BUCKETS,
+    bucket_of_storage_key,
+    is_storage_key,
+    listed_key,
+    prefix_end,
+    split_storage_key,
+    storage_key,
+)
 from quorate.base.limits import LISTED_BYTES_MAX, LISTED_RECORDS_MAX
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.replica import is_current
@@ -91,7 +99,7 @@ class Scanner:
                 continue  # Skip a malformed key stored by an earlier release: peers would refuse a reply with it.
             found = self._look_at(bucket, stored_key, stored, now_ms)
             is_register = self._view.has_registers and self._view.bucket_of(stored_key).serialised
-            if mixed and not self._view.bucket_epochs.is_live(split_storage_key(stored_key)[1]):
+            if mixed and not self._view.bucket_epochs.is_live(bucket_of_storage_key(stored_key)):
                 dead = ScannedKey(found.key, found.digest, False)
                 continue
             if is_register and not self._is_vote(stored_key):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from quorate.base.keyspace import ALL_BUCKETS, bucket_name, split_storage_key
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS, majority
 from quorate.dynamo.ring.schemes import Quorum, changes_nothing
 from quorate.dynamo.ring.transition import Side, side_of
@@ -179,13 +179,13 @@ class NodeView(ClusterView):
         return self.region_of.get(member, self.region) == self.region
 
     def is_retired(self, key: bytes) -> bool:
-        return self.has_bucket_epochs and self.bucket_epochs.is_retired(split_storage_key(key)[1])
+        return self.has_bucket_epochs and self.bucket_epochs.is_retired(bucket_of_storage_key(key))
 
     def discards(self, key: bytes) -> bool:
         """True if the key belongs to a deleted or replaced bucket, and no rollback or transaction can still need it."""
         if not self.has_bucket_epochs:
             return False
-        table, stored = self.bucket_epochs, split_storage_key(key)[1]
+        table, stored = self.bucket_epochs, bucket_of_storage_key(key)
         return table.is_dropped(stored) and (
             not self.bucket(stored).serialised or table.entry(bucket_name(stored)).changed <= self.drained_version
         )

@@ -57,7 +57,8 @@ def are_paged(elements: Elements) -> bool:
     """True if `elements` refer to trees. Checking one is enough: a record has either all its collections in pages, or
     none."""
     for element in reversed(elements):
-        if element.name[:1] not in _NEVER_PAGED and element.name != EXPIRY:
+        name = element.name
+        if name[:1] not in _NEVER_PAGED and name != EXPIRY:
             value_type = type(element.value)
             return value_type is Paged or value_type is ResetTree
     return False

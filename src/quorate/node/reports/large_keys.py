@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_name, split_storage_key, storage_key
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key, split_storage_key, storage_key
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import decode_record
@@ -130,7 +130,7 @@ class LargeKeys:
         with suppress(StorageError):
             for partition in range(partitions):
                 async for chunk in self._streamer.records([partition_range(partition, partition + 1)], self._pace):
-                    for bucket, copies in groupby(chunk.copies, lambda copy: split_storage_key(copy.key)[1]):
+                    for bucket, copies in groupby(chunk.copies, lambda copy: bucket_of_storage_key(copy.key)):
                         for copy in copies if self._is_first_replica(partition, bucket) else ():
                             self._consider(copy.key, copy.body)
                 self.searched = (partition + 1) / partitions

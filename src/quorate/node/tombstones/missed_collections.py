@@ -33,7 +33,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_name, is_storage_key, split_storage_key, storage_key
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key, is_storage_key, storage_key
 from quorate.base.limits import COLLECT_TIMEOUT_MS
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
@@ -254,7 +254,7 @@ class MissedCollections:
         key, body = copy.key, copy.body
         if not is_storage_key(key, self._view.ring.partitions):
             return False
-        if self._missed_freeing and bucket_name(split_storage_key(key)[1]) not in self._view.bucket_epochs.buckets:
+        if self._missed_freeing and bucket_name(bucket_of_storage_key(key)) not in self._view.bucket_epochs.buckets:
             return True
         try:
             if self._missed_conversion and self._has_old_ballot(key, decode_register(body).ballot):

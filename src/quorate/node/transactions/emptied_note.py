@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.base.keyspace import bucket_epoch_of, bucket_name, split_storage_key
+from quorate.base.keyspace import bucket_epoch_of, bucket_name, bucket_of_storage_key
 from quorate.base.ports import Engine, Space
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.transition import Stage
@@ -51,7 +51,7 @@ class EmptiedNote:
 
     def covers(self, key: bytes) -> bool:
         """True if the note forbids this node to vote on the `conflicts=none` key with this storage key."""
-        bucket = split_storage_key(key)[1]
+        bucket = bucket_of_storage_key(key)
         if not self.version or bucket_epoch_of(bucket) > self.version:
             return False
         return self.buckets is None or bucket_name(bucket) in self.buckets

@@ -14,7 +14,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from quorate.base.keyspace import split_storage_key
+from quorate.base.keyspace import bucket_of_storage_key
 from quorate.base.ranges import COUNT_MAX, Bucket, Count
 from quorate.node.transactions.intent_types import Pending, Trace
 
@@ -53,4 +53,4 @@ def trace_left_by(pending: Pending, key: bytes) -> int:
         others.append(pending.intent.primary[0])
     if not others:
         return 0
-    return WRITTEN if others.count(split_storage_key(key)[1]) == len(others) else ANY
+    return WRITTEN if others.count(bucket_of_storage_key(key)) == len(others) else ANY

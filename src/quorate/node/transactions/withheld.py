@@ -8,7 +8,7 @@ key of a bucket that may have had transactions, unless it runs with `--accept-pa
 
 from __future__ import annotations
 
-from quorate.base.keyspace import bucket_name, split_storage_key
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key
 from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.plans.stages import LONG_AGO_MS
@@ -46,13 +46,13 @@ class Withheld:
         """True if the record or hint with this storage key is withheld."""
         if not self.given_up:
             return False
-        bucket = split_storage_key(key)[1]
+        bucket = bucket_of_storage_key(key)
         return self._view.bucket(bucket).serialised and self._traced.may_have(bucket)
 
     def note(self, key: bytes) -> None:
         """Note the bucket of a withheld record, to report it to the operator."""
         if not self._view.is_member and len(self.buckets) < BUCKETS_NAMED_MAX:
-            self.buckets.add(bucket_name(split_storage_key(key)[1]))
+            self.buckets.add(bucket_name(bucket_of_storage_key(key)))
 
     def may_hold_any(self) -> bool:
         return self.given_up and self._view.has_registers and self._traced.may_have_any()

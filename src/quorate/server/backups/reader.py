@@ -23,7 +23,15 @@ import msgspec
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
+from quorate.base.keyspace import (
+    bucket_name,
+    bucket_of_storage_key,
+    canonical_name,
+    prefix_end,
+    slot_of_name,
+    split_storage_key,
+    storage_key,
+)
 from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
@@ -168,7 +176,7 @@ class BackupReader:
         return joined(bodies, lambda left, right: left) if bodies else None
 
     def _is_register(self, key: bytes) -> bool:
-        return self._newest.properties(bucket_name(split_storage_key(key)[1])).serialised
+        return self._newest.properties(bucket_name(bucket_of_storage_key(key))).serialised
 
     def _resolves(self, bucket: bytes) -> bool:
         """True if `bucket` showed only the latest write, so that older concurrent values must not return as
