@@ -68,10 +68,8 @@ def json_shape(value: Any) -> Facts:
 
 
 def declared() -> Facts:
-    from quorate.base.members import Member
     from quorate.cli import exit_codes
     from quorate.cli.main import cli
-    from quorate.dynamo.ring.ring import Ring
     from quorate.server.configuration import NodeConfiguration
 
     for module in map(importlib.import_module, ("quorate", "quorate.aio")):
@@ -82,7 +80,8 @@ def declared() -> Facts:
             for kind in vars(module).values():  # What `Bucket.map`, `Bucket.lock` and the like return.
                 if inspect.isclass(kind) and kind.__module__ == name and not kind.__name__.startswith("_"):
                     yield from below(f"python / {name}.{kind.__name__}", python_object(kind))
-    for kind in (Ring, Member):  # What `Client.ring` returns.
+    ring = sys.modules.get("quorate.dynamo.ring.ring") or sys.modules["quorate.core.ring.ring"]  # Moved after 0.10.
+    for kind in (ring.Ring, ring.Member):  # What `Client.ring` returns.
         yield from ((f"python / {kind.__name__} / {field}", PRESENT) for field in kind.__struct_fields__)
     yield from below("command / quorate", command(cli))
     for field in msgspec.structs.fields(NodeConfiguration):

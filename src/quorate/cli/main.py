@@ -10,6 +10,7 @@ import difflib
 import importlib
 import io
 import json
+import re
 import sys
 from typing import Any, NoReturn
 
@@ -157,11 +158,12 @@ def run(arguments: list[str]) -> int:
     except click.exceptions.Exit as end:
         return end.exit_code
     except click.ClickException as error:
-        if arguments[:1] in (["user"], ["secret"]) and error.message.startswith("Got unexpected extra argument"):
-            error.message = "Too many arguments. They are not repeated here, in case one is a password."
         shown = io.StringIO()
         error.show(shown)
-        click.echo(printable(without_passwords(shown.getvalue())), nl=False, err=True)
+        text = without_passwords(shown.getvalue())
+        if arguments[:1] in (["user"], ["secret"]):  # An extra argument is likely to be a password.
+            text = re.sub(r"(?s)(unexpected extra arguments?) \(.*", r"\1 (***)\n", text)
+        click.echo(printable(text), nl=False, err=True)
         return error.exit_code
     except (click.Abort, KeyboardInterrupt):
         click.echo("interrupted", err=True)
