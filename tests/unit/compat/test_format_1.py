@@ -26,7 +26,6 @@ from quorate.dynamo.versions.record import (
     check,
     decode_record,
     encode_record,
-    refuse_contradictions,
 )
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, encode_register
@@ -106,7 +105,6 @@ def test_siblings_of_one_actor_are_encoded_under_different_actors():
     found = converted(THREE)
     for body in (encode_record(found), encode_register(found, NO_BALLOT)):
         raw = msgspec.msgpack.decode(body, type=Record)
-        refuse_contradictions(raw)
         assert len({one.actor for one in raw.siblings}) == 3
         assert decode_register(body).siblings == found.siblings
 

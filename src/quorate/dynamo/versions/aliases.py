@@ -40,8 +40,6 @@ def aliased(clock: VersionVector, siblings: list[Sibling]) -> list[Sibling]:
 def restore_actors(record: Record) -> None:
     """Give the siblings of a freshly decoded record their real actors back, in place."""
     siblings = record.siblings
-    if not siblings or siblings[0].actor >= ALIAS_END:
-        return
     found = {}
     for sibling in siblings:
         real = _with_real_actor(sibling, record.clock)

@@ -40,8 +40,10 @@ Choice = Callable[[Sibling, Sibling], Sibling]
 def next_counter(record: Record | None, seen: VersionVector, actor: Actor) -> int:
     """The counter for the next put by `actor`. It exceeds that actor's counter in both `record` and the context
     `seen`."""
-    known = 0 if record is None else record.clock.get(actor, 0)
-    return end_of_block(max(known, seen.get(actor, 0))) + 1
+    known = seen.get(actor, 0)
+    if record is not None and (clock := record.clock) is not seen:
+        known = max(known, clock.get(actor, 0))
+    return end_of_block(known) + 1
 
 
 def has_seen(seen: VersionVector, sibling: Sibling) -> bool:

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import PeerError
-from quorate.dynamo.versions.aliases import alias_of, aliased, restore_actors
+from quorate.dynamo.versions.aliases import ALIAS_END, alias_of, aliased, restore_actors
 from quorate.dynamo.versions.record_types import (
     BY_BUCKET,
     EMPTY_CONTEXT,
@@ -49,9 +49,9 @@ __all__ = [
     "check",
     "decode_record",
     "encode_record",
+    "finish_decoding",
     "in_order",
     "record_of_peer",
-    "refuse_contradictions",
 ]
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -87,22 +87,27 @@ def decode_record(body: bytes) -> Record:
         record: Record = _decode(body)
     except (UnicodeDecodeError, RecursionError) as error:
         raise msgspec.DecodeError(f"no record: {error}") from error
-    refuse_contradictions(record)
-    restore_actors(record)
+    finish_decoding(record)
     return record
 
 
-def refuse_contradictions(record: Record) -> None:
-    """Raise `msgspec.DecodeError` if siblings or elements are out of order, or the clock does not cover them."""
-    clock, last = record.clock, 0
+def finish_decoding(record: Record) -> None:
+    """Validate a freshly decoded record, and replace the `aliases` in its siblings by the real actors.
+
+    Raises `msgspec.DecodeError` if siblings or elements are out of order, or the clock does not cover them.
+    """
+    clock, last, has_aliases = record.clock, 0, False
     for sibling in record.siblings:
         actor = sibling.actor
+        has_aliases = has_aliases or actor < ALIAS_END
         if actor <= last or clock.get(actor, 0) < sibling.counter:
             raise msgspec.DecodeError("no record: its siblings do not fit its clock")
         last = actor
     elements = record.elements
     if elements and not _are_in_order(elements, clock):
         raise msgspec.DecodeError("no record: its elements do not fit its clock")
+    if has_aliases:
+        restore_actors(record)
 
 
 def _are_in_order(elements: Elements, clock: VersionVector) -> bool:

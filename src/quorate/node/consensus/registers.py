@@ -29,8 +29,8 @@ import msgspec
 
 from quorate.base.errors import PeerError
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.aliases import aliased, restore_actors
-from quorate.dynamo.versions.record import Actor, Record, decode_record, encode_record, in_order, refuse_contradictions
+from quorate.dynamo.versions.aliases import aliased
+from quorate.dynamo.versions.record import Actor, Record, decode_record, encode_record, finish_decoding, in_order
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register, Sender
 from quorate.node.retries.attempts import representatives
@@ -110,8 +110,7 @@ def decode_register(body: bytes) -> Register:
         register: Register = _decode(body)
     except (UnicodeDecodeError, RecursionError) as error:
         raise msgspec.DecodeError(f"no record: {error}") from error
-    refuse_contradictions(register)
-    restore_actors(register)
+    finish_decoding(register)
     return register
 
 

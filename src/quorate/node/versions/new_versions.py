@@ -244,13 +244,15 @@ class NodeVersions(NewVersions):
                 return _ended_before(record, marker, request, name)
             if done is not None and (stands_alone(done, record) or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
-        has_elements = record is not None and bool(record.elements)
+        keeps_elements = None
         if seen is not None:
             if seen.unread and record is not None:
                 seen = context_with_room(seen, record, len(request.value), self._clock.wall_ms(), rules)
             seen = self._checked(record, without_unseen_rounds(record, seen), last_write_wins)
             if request.keeps_expiry and (kept := self._expiry_to_keep(record, seen)).origin:
                 return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins, rules)
+            if last_write_wins and record is not None and record.elements:
+                keeps_elements = seen.clock
         kind, expiry_ms = self._kind_and_expiry(key, request, ttl_ms, replaces_all)
         return self._add(
             found,
@@ -263,7 +265,7 @@ class NodeVersions(NewVersions):
             expiry_ms,
             operation,
             request.repeated,
-            seen.clock if last_write_wins and seen is not None and has_elements else None,
+            keeps_elements,
             rules,
         )
 
@@ -391,7 +393,7 @@ class NodeVersions(NewVersions):
         actor, marker = self._actor_of_put(
             record, marker if vouched else 0, None if replaces_all and keeps_elements is None else free
         )
-        time = self._hybrid_clock.tick(now_ms, max(here.time, context.time))
+        time = self._hybrid_clock.tick(now_ms, here.time if context is here else max(here.time, context.time))
         if kind == TOMBSTONE and expiry_ms and not replaces_all:
             time = min(context.time + 1, time)
         read = record if record is None or not unread else without_strings(record, unread)
