@@ -226,7 +226,7 @@ def a_move_waits_only_for_the_first_region(patches: Patches) -> None:
         return {
             region: write_replicas
             for region, write_replicas in genuine(self).items()
-            if region == self._coordinator.view.regions[0]
+            if region == self._node.view.regions[0]
         }
 
     genuine = patches.replace(MovedCopy, "awaited", awaited)
@@ -243,7 +243,7 @@ def a_range_shows_undecided_values(patches: Patches) -> None:
         return [(partition, item.key, item.digest or 1) for item in merged if item.live]
 
     def read_here(self: Any, partition: int, key: bytes, digest: int) -> Any:
-        stored = self._coordinator.storage.records.read_written(storage_key(partition, self._request.bucket, key))
+        stored = self._node.storage.records.read_written(storage_key(partition, self._request.bucket, key))
         return genuine(self, partition, key, stored[0] if stored else digest)
 
     patches.replace(Listing, "_candidates", candidates)
