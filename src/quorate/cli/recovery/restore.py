@@ -50,6 +50,7 @@ from quorate.cli.recovery.merged_buckets import (
 )
 from quorate.cli.recovery.partial_restore import PartialRestore, with_trace
 from quorate.cli.recovery.restored_properties import (
+    check_kind_of_target,
     restore_indexes,
     restore_properties,
     restore_read_only,
@@ -61,7 +62,6 @@ from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.dynamo.ring.buckets import BucketSettings
-from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.pages.layout import roots_in
 from quorate.node.restore.merged_backups import Source
 from quorate.server.backups.object_store import ObjectStore
@@ -211,8 +211,7 @@ def _buckets(bucket: str | None, new_name: str | None, both_modes: bool) -> tupl
         raise click.UsageError("--as renames one bucket: name it with --bucket")
     source = bucket_bytes(bucket) if bucket is not None else b""
     target = bucket_bytes(new_name) if new_name is not None else source
-    if target.startswith(BUCKET_PREFIX) and not source.startswith(BUCKET_PREFIX):
-        raise click.UsageError("--as names a DynamoDB table, but --bucket does not. A table can hold only items")
+    check_kind_of_target(source, target)
     return source, target
 
 

@@ -25,6 +25,7 @@ from quorate.cli.connections.link import Link
 from quorate.cli.data.bucket import changed, property_texts
 from quorate.cli.membership.transfers import watch_plan
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.indexes.declarations import IndexTable
 from quorate.node.users.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
 
@@ -32,6 +33,12 @@ _QUORUM: Final = ("n", "r", "w")
 _OTHERS: Final = ("conflicts", "ttl", "durability", "strict")
 _REGIONS: Final = ("regions",)
 """Properties that are not restored, because the target cluster may have other regions."""
+
+
+def check_kind_of_target(source: bytes, target: bytes) -> None:
+    """Refuse to restore an ordinary bucket as a DynamoDB table, because its keys are not items."""
+    if target.startswith(BUCKET_PREFIX) and not source.startswith(BUCKET_PREFIX):
+        raise click.UsageError("--as names a DynamoDB table, but --bucket does not. A table can hold only items")
 
 
 def restore_properties(
