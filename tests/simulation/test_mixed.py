@@ -53,6 +53,11 @@ def test_the_model_allows_what_the_cluster_does(seed: int) -> None:
     assert outcome.operations["put ok"] > 10
 
 
+@pytest.mark.extended
+def test_a_multi_that_its_bucket_refuses_counts_as_not_done() -> None:
+    assert run(920_197, SimOptions(workload="mixed", seconds=5)).violations == []
+
+
 @pytest.mark.slow
 def test_every_read_between_rounds_is_answered_and_judged() -> None:
     simulation = MixedSimulation(36_500_966, MIXED)  # Its nodes still expect hints when the replicas are equal.

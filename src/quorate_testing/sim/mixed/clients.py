@@ -8,7 +8,15 @@ from typing import Any, Final
 
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate_testing.sim.cluster import Cluster
-from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, WRONG_BUCKET, RedisPorts, Words, as_in_model
+from quorate_testing.sim.mixed.redis_port import (
+    NOT_DONE,
+    UNKNOWN,
+    WRONG_BUCKET,
+    RedisPorts,
+    Words,
+    as_in_model,
+    final_reply,
+)
 from quorate_testing.sim.mixed.traffic import KEY, TWIN, Request
 from quorate_testing.sim.model.commands import Command
 from quorate_testing.sim.model.facts import Moment
@@ -95,7 +103,7 @@ class Clients:
 
             def answered(replies: list[Any]) -> None:
                 operation = self._operation(subject, number, began, sent.commands, watch)
-                self._record(client, subject, sent, operation, replies[-1], told)
+                self._record(client, subject, sent, operation, final_reply(replies), told)
                 if sent is not request and operation.replies == ["OK"]:
                     exchange(request, _pipeline(subject, request), operation)
                 else:

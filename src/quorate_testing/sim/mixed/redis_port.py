@@ -121,6 +121,12 @@ class RedisPorts:
             connection.close()
 
 
+def final_reply(replies: list[Any]) -> Any:
+    """The reply that tells a pipeline's outcome. For a discarded MULTI, that is the error of the refused command."""
+    errors = [reply for reply in replies if isinstance(reply, hiredis.ReplyError)]
+    return errors[0] if errors and str(errors[-1]).startswith("EXECABORT") else replies[-1]
+
+
 def as_in_model(command: Words, reply: Any) -> object:
     """A reply in the form that the model uses."""
     if isinstance(reply, Error):
