@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorate.base.keyspace import split_storage_key
+from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
@@ -167,7 +167,7 @@ class Graves:
 
     def _handed_over(self, member: int, key: bytes, old: Record) -> None:
         """`member` has removed what it does not keep any more."""
-        if split_storage_key(key)[1] == BUCKET_REGISTERS:
+        if bucket_of_storage_key(key) == BUCKET_REGISTERS:
             return  # It may have held a write that was never decided. What was is judged by `check_registers`.
         # It may have asked under one ring, and go by the next: whoever is new there gets it from the others.
         late = self.homes_of_late(member, key)

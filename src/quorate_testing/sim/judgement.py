@@ -7,7 +7,7 @@ checkers; here the two meet what lies on the disks.
 from __future__ import annotations
 
 from quorate.base.errors import DamagedRecord
-from quorate.base.keyspace import split_storage_key
+from quorate.base.keyspace import bucket_of_storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import Record
 from quorate.node.pages.layout import unpaged
@@ -108,7 +108,7 @@ class Judge:
             for key, stored in self._cluster.machines[number].disk.values[Space.DATA].items()
             if (record := readable_record(key, stored)) is not None
             # A register goes as a whole.
-            and not (record.elements and split_storage_key(key)[1] == BUCKET_REGISTERS)
+            and not (record.elements and bucket_of_storage_key(key) == BUCKET_REGISTERS)
             and any(0 < dead_since_ms(sibling) < horizon_ms for sibling in record.siblings)
         ]
 
@@ -199,7 +199,7 @@ class Judge:
             self.violations += check_not_found(history, observer.acked_dots, n, w, graves.excuses)
         lasting, writes = self._choices.last_write_wins, checkers.by_key(history.writes)
         overtaken, asked = check_succession(
-            history, writes, observer, finals, n, lambda key: split_storage_key(key)[1] in lasting, quorum_min
+            history, writes, observer, finals, n, lambda key: bucket_of_storage_key(key) in lasting, quorum_min
         )
         self.violations += overtaken
         name = "values that a later write may have replaced"
@@ -211,7 +211,7 @@ class Judge:
         buckets = set(choices.strict_buckets) & set(choices.last_write_wins)
         if choices.layout.regions:
             buckets.clear()  # Each region has a register of its own.
-        keys = [key for key in finals if split_storage_key(key)[1] in buckets]
+        keys = [key for key in finals if bucket_of_storage_key(key) in buckets]
         quorum = cluster.defaults.n // 2 + 1
         measured = measure_registers(history, keys, self._observer, quorum, cluster.graves)
         self.counts.update({f"registers: {verdict}": keys for verdict, keys in measured.counts.items()})

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import split_storage_key
+from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import VersionVector
@@ -171,7 +171,7 @@ class Simulation:
         """What is judged while it happens."""
         cluster, choices = self.cluster, self.choices
         one_kept = (*choices.last_write_wins, BUCKET_CHANGING)
-        cluster.graves.last_write_wins = lambda key: split_storage_key(key)[1] in one_kept
+        cluster.graves.last_write_wins = lambda key: bucket_of_storage_key(key) in one_kept
         cluster.rings.on_newest.append(lambda before, ring: self._check_quorums())
         cluster.rings.on_newest.append(lambda before, ring: self._check_placement())
         if choices.layout.regions:

@@ -14,7 +14,7 @@ from itertools import product
 from typing import Any, Final
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_epoch_of, bucket_name, split_storage_key, stored_bucket
+from quorate.base.keyspace import bucket_epoch_of, bucket_name, bucket_of_storage_key, stored_bucket
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
@@ -205,7 +205,7 @@ class BucketSimulation:
     def _dropped_records(self) -> bool:
         entry = self._entry()
         keys = [key for machine in self.cluster.machines.values() for key in machine.disk.values[Space.DATA]]
-        stored = [one for key in keys if bucket_name(one := split_storage_key(key)[1]) == BUCKET]
+        stored = [one for key in keys if bucket_name(one := bucket_of_storage_key(key)) == BUCKET]
         return any(bucket_epoch_of(one) not in (entry.live, entry.previous) for one in stored)
 
     # Clients.

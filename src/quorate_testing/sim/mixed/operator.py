@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import split_storage_key
+from quorate.base.keyspace import bucket_of_storage_key, split_storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.versions.actor import epoch_of
@@ -103,7 +103,7 @@ class Operator:
             (split_storage_key(key)[2], unpack(key, stored)[2])
             for number in self._cluster.present()
             for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items())
-            if split_storage_key(key)[1] == bucket.encode()
+            if bucket_of_storage_key(key) == bucket.encode()
         ]
         highest: dict[bytes, Ballot] = {}
         for key, body in copies:
