@@ -59,6 +59,7 @@ PINNED = (
     Pinned(74_100_085, MIXED, "a context can spare a value that had expired at its read"),
     Pinned(76_000_501, MIXED, "a conversion does not revive increments that expired with a concurrent string"),
     Pinned(77_001_099, MIXED, "a drain can leave the lifetime that an unseen value has got"),
+    Pinned(912_002, SimOptions(), "a redirected hint need not reach a region that is starting to store its bucket"),
     *(
         Pinned(
             seed,

@@ -49,9 +49,13 @@ class KnownRing(msgspec.Struct):
             found = self.placed[region, stored_key] = joint.of(int.from_bytes(stored_key[:2], "big"), scheme)
         return found
 
-    def homes_by_region(self, stored_key: bytes) -> list[tuple[int, ...]]:
-        """Who keeps a key by this ring, in each region that does."""
-        placement = self.placement(stored_key)
+    def homes_by_region(self, stored_key: bytes, region: str) -> list[tuple[int, ...]]:
+        """The replicas of a key in each region that stores it, as the nodes of `region` group them.
+
+        The groups differ while a region starts to store a bucket: its own nodes write to the old and the new replicas
+        as one group, and other nodes treat the new replicas as another region.
+        """
+        placement = self.placement(stored_key, region)
         return [placement.write_replicas, *placement.far]
 
     def quorum(self, stored_key: bytes) -> Quorum:
@@ -163,11 +167,12 @@ class Rings:
             found.update({number: True for number in sides[0] if all(number in side for side in sides)})
         return list(found)
 
-    def targets(self, home: int, stored_key: bytes) -> list[list[int]]:
-        """Whom a hint for `home` has to reach, by each ring of late: the home, or else all others who keep the key."""
+    def targets(self, home: int, stored_key: bytes, region: str) -> list[list[int]]:
+        """The members that a hint for `home`, held in `region`, must reach: the replica itself, or else the other
+        replicas of its region. Any one of the lists is enough. Every recent ring contributes its own."""
         found: list[list[int]] = []
         for known in self.recent():
-            regions = known.homes_by_region(stored_key)
+            regions = known.homes_by_region(stored_key, region)
             found += [
                 [member for member in write_replicas if member != home]
                 for write_replicas in regions

@@ -374,7 +374,7 @@ class Simulation:
     def _on_hint_removed(self, member: int, home: int, stored_key: bytes, clock: VersionVector) -> None:
         """A hint may go when its home durably holds what it said, and not before, or when all others do
         who keep the key."""
-        targets = self.cluster.rings.targets(home, stored_key)
+        targets = self.cluster.rings.targets(home, stored_key, self.cluster.machines[member].own.region)
         if self.cluster.machines[member].gone:
             # Whoever has left does not wait for homes that are away: those that can be reached take what it keeps.
             targets += [[keeper] for keeper in self.cluster.rings.all_replicas(stored_key)]
