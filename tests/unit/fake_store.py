@@ -159,6 +159,9 @@ class FakeIndexes:
     def feed_lists(self, request: object, reply: Callable[[Any], None]) -> None:
         self.entries(request, reply)
 
+    def wait_for_feed(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
+        reply(True)
+
     def change(self, change: object, reply: Callable[[Any], None]) -> None:
         self.entries(change, reply)
 

@@ -29,8 +29,9 @@ SYNTAX: Final = {
     "KV.QUERY": ("bucket index [EQ value] [FROM value] [TO value] [REV] [VALUES] [LIMIT n] [CURSOR cursor] "
                  "[TIMEOUT ms]", "Queries an index, and replies like `KV.RANGE`."),
     "KV.FEED": ("ON|OFF bucket", "Turns the change feed on or off."),
-    "KV.CHANGES": ("bucket [CURSOR cursor] [LIMIT n] [TIMEOUT ms]",
-                   "Returns `[cursor, changes, more]`. Each change is `[key, event, KV.GET reply]`."),
+    "KV.CHANGES": ("bucket [CURSOR cursor] [LIMIT n] [WAIT ms] [TIMEOUT ms]",
+                   "Returns `[cursor, changes, more]`. Each change is `[key, event, KV.GET reply]`. "
+                   "`WAIT`, at most 5000, waits for one."),
     "KV.BUCKET": ("bucket [name=value …]", "Shows or changes a bucket's properties."),
     "KV.SIZES": ("[BUCKET name] [CURSOR cursor] [LIMIT n]", "Returns a page of buckets with their sizes."),
     "KV.DROP": ("bucket [FORCE]", "Deletes all keys of a bucket."),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
@@ -19,7 +20,16 @@ from quorate.data.session import Failed, Session, size_of
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.indexes import feed_protocol
 from quorate.node.indexes.declarations import feed_in
-from quorate.node.indexes.feed_protocol import NO_FEED, NOW, START_AGAIN, Cursor, FeedList, FeedRequest
+from quorate.node.indexes.feed_protocol import (
+    NO_FEED,
+    NOW,
+    POLL_MS,
+    START_AGAIN,
+    WAIT_MS_MAX,
+    Cursor,
+    FeedList,
+    FeedRequest,
+)
 from quorate.node.store import Store
 
 REPLACED: Final = f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN}"
@@ -48,6 +58,8 @@ class ChangesPage(NamedTuple):
     cursor: str
     more: bool
     """False if the reader has caught up."""
+    read_ms: float = -inf
+    """The monotonic time at which the read began."""
 
 
 async def changes(
@@ -56,7 +68,7 @@ async def changes(
     """Up to `limit` changes. Without a cursor, the feed begins with all keys of the bucket."""
     check_bucket_name(bucket)
     require(session.account, Need.READ, bucket)
-    identity, now_ms = _identity(node, bucket), session.now_ms()
+    identity, now_ms, read_ms = _identity(node, bucket), session.now_ms(), session.database.clock.monotonic_ms()
     start = Cursor(*identity, now_ms, {}) if cursor in ("", NOW) else feed_protocol.decode_cursor(cursor)
     if (start.feed, start.bucket_epoch) != identity:
         raise CallerError(REPLACED)
@@ -70,7 +82,14 @@ async def changes(
     if identity != _identity(node, bucket):
         raise CallerError(REPLACED)
     end, more = feed_protocol.advanced(start, lists, {change.key for change in found}, now_ms)
-    return ChangesPage(found, feed_protocol.encode_cursor(end), more)
+    return ChangesPage(found, feed_protocol.encode_cursor(end), more, read_ms)
+
+
+async def wait(session: Session, node: Store, bucket: bytes, page: ChangesPage, wait_ms: int = WAIT_MS_MAX) -> bool:
+    """Wait until changes may follow `page`, which this node has read. Returns False if `wait_ms` passes first."""
+    await session.pause(0 if page.more else min(POLL_MS, wait_ms))
+    left_ms = max(0, wait_ms - POLL_MS)
+    return page.more or await steps.Wait[bool](partial(node.indexes.wait_for_feed, bucket, page.read_ms, left_ms))
 
 
 def _identity(node: Store, bucket: bytes) -> tuple[int, int]:

@@ -482,6 +482,11 @@ class Indexes(Protocol):
         """Read each member's change feed after the cursor. Fails with `caller` if the cursor is too old."""
         ...
 
+    def wait_for_feed(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
+        """Reply with True as soon as the feed may have changed since a `feed_lists` call that began at the monotonic
+        time `since_ms`, or with False after `timeout_ms`."""
+        ...
+
     def change(self, change: IndexChange, reply: Callable[[IndexesDocument | Failure], None]) -> None:
         """Create and drop indexes by one majority vote. The reply does not wait until existing keys are indexed."""
         ...

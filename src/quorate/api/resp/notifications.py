@@ -62,13 +62,14 @@ class _Notifications:
             if isinstance(page, Failure):
                 if page.kind == "caller":
                     return
+                await session.pause(POLL_MS)
             elif not self._ended:
                 cursor = page.cursor
                 for change in page.changes:
                     age_ms = session.now_ms() - (change.result.context.time >> LOGICAL_BITS)
                     if (change.event == "expired" or age_ms < AGE_MAX_MS) and repeats.is_new(change.key, change.state):
                         self._notify(bucket, change)
-            await session.pause(0 if not isinstance(page, Failure) and page.more else POLL_MS)
+                await feeds.wait(session, server.store, bucket, page)
 
     def _notify(self, bucket: bytes, change: feeds.KeyChange) -> None:
         prefix, event = bucket + b":", change.event.encode()

@@ -17,7 +17,7 @@ from quorate.cli.connections.link import Link
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import show_document
 from quorate.client.wire.feed_commands import unrepeated
-from quorate.node.indexes.feed_protocol import NOW, POLL_MS, Repeats
+from quorate.node.indexes.feed_protocol import NOW, POLL_MS, WAIT_MS_MAX, Repeats
 
 PATIENCE_MS = 10_000
 """How long `watch` repeats a request that the cluster cannot answer."""
@@ -66,10 +66,17 @@ def watch_command(
     """
     command: list[bytes | str | int] = ["KV.CHANGES", bucket_bytes(bucket), "LIMIT", LIST_PAGE_KEYS_MAX, "CURSOR"]
     cursor, repeats, more = _stored(cursor_file) or (b"" if every else NOW.encode()), Repeats(), True
+    wait: list[str | int] = [] if once else ["WAIT", WAIT_MS_MAX]
     with Link(node, password, patience_ms=PATIENCE_MS) as link:
         while more or not once:
             time.sleep(0 if more else POLL_MS / 1000)
-            cursor, rows, more, *_ = link.command(*command, cursor)
+            try:
+                cursor, rows, more, *_ = link.command(*command, cursor, *([] if more else wait))
+            except CallerError:
+                if more or not wait:
+                    raise
+                wait = []  # Quorate 0.10 does not know WAIT.
+                continue
             write_bytes(b"".join([_line(row, as_json) for row in unrepeated(rows, repeats)]))
             if cursor_file is not None:
                 _store(cursor_file, cursor)

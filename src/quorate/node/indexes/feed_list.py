@@ -12,7 +12,7 @@ and was removed soon after.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
@@ -69,6 +69,8 @@ class Feed(Build):
         self._last = ends[-1][1] if ends else 0
         self.due_ms = 0
         """No timer is due before this Unix time."""
+        self.watchers: dict[int, Callable[[], None]] = {}
+        """For each member that has read the list since it last grew, the callback that notifies that member."""
         ports.engine.write([self._head()])
 
     def _head(self) -> WriteOperation:
@@ -95,6 +97,8 @@ class Feed(Build):
             values = found.siblings if found.collection is None else [found.collection]
             due_ms = min([value.expiry_ms for value in values if value.expiry_ms > now_ms], default=0)
             self._last += 1
+            while self.watchers:
+                self._ports.scheduler.call_soon(self.watchers.popitem()[1])
             new = _Row(self._last, content, due_ms, not values and (old.expired or (is_due and bool(old.content))))
             entry = _encode(FeedEntry(new.number, now_ms, name, new.expired))
             batch += [(Space.META, entries + _bytes(old.number), None)] if old.number else []

@@ -23,7 +23,9 @@ from quorate.base.ranges import Count, Hash, Key, Number
 NOW: Final = "now"
 """The cursor that skips all earlier changes."""
 POLL_MS: Final = 100
-"""How long a reader that has caught up waits before it asks again."""
+"""A reader that has caught up pauses for this long, so that it reads frequent writes in batches."""
+WAIT_MS_MAX: Final = 5_000
+"""An idle reader asks again after this long. That keeps its cursor from expiring, and makes up for a lost wake-up."""
 NO_FEED: Final = "the bucket has no change feed. Turn it on with `quorate feed on`"
 START_AGAIN: Final = "Discard what you have built from the feed, and start again without a cursor"
 REMEMBERED_KEYS_MAX: Final = 20_000

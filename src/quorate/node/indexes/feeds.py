@@ -2,13 +2,18 @@
 
 Every reachable member is asked, even in other regions. Each returns all its entries, even for partitions that it is
 still receiving. So a cursor means the same at every node and under every ring.
+
+Each request also leaves a watch at the member, which sends one `FeedChanged` when its list next grows. That wakes all
+readers of the asking node. Watches live only in memory, so readers never wait longer than `WAIT_MS_MAX`.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
+from math import inf
 from typing import Final
 
 from quorate.base.errors import StorageError
@@ -16,6 +21,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.net.dispatch import ignoring_age
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, pause, run
 from quorate.node.context import NodeContext
@@ -24,12 +30,13 @@ from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.feed_list import Feed
 from quorate.node.indexes.feed_protocol import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
-from quorate.node.indexes.messages import FeedAsk, FeedReply
+from quorate.node.indexes.messages import FeedAsk, FeedChanged, FeedReply
 from quorate.node.listing.scanner import Scanner
 
 log = logging.getLogger(__name__)
 
 BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate feed show` shows when it is ready"
+_WAKING_LEVEL: Final = 10
 
 
 class Feeds:
@@ -43,7 +50,11 @@ class Feeds:
         self._scanner = scanner
         self._entries = entries
         self._running = self._stopped = False
-        self._peers.dispatch.register({FeedAsk: self._on_ask, FeedReply: self._peers.dispatch.on_reply})
+        self._changed_ms: dict[bytes, float] = {}
+        """For each bucket with a feed, the monotonic time at which this node last woke its readers."""
+        self._waiting: dict[bytes, dict[Callable[[bool], None], None]] = {}
+        dispatch, on_changed = self._peers.dispatch, ignoring_age(lambda _, message: self._wake(message.bucket))
+        dispatch.register({FeedAsk: self._on_ask, FeedReply: dispatch.on_reply, FeedChanged: on_changed})
 
     async def lists(self, request: FeedRequest) -> dict[int, FeedList] | Failure:
         grace_ms = self._ports.options.grace_ms
@@ -68,14 +79,14 @@ class Feeds:
         def question(member: int) -> FeedAsk:
             return FeedAsk(gather.id, stored, cursor.feed, cursor.positions.get(member, Position()), request.limit)
 
-        gather.answers[own] = self._answer(question(own))
+        gather.answers[own] = self._answer(own, question(own))
         questions: dict[int, PeerMessage] = {member: question(member) for member in others}
         gather.send(questions)
 
     def _on_ask(self, member: int, message: FeedAsk, age_ms: float) -> None:
-        self._ports.transport.send(member, self._answer(message))
+        self._ports.transport.send(member, self._answer(member, message))
 
-    def _answer(self, question: FeedAsk) -> FeedReply:
+    def _answer(self, member: int, question: FeedAsk) -> FeedReply:
         node, feed = self._node, self._entries.builds.get(question.feed)
         node.storage.commits.flush()
         if not isinstance(feed, Feed) or not self._view.serves or node.read_only_mode.broken:
@@ -84,13 +95,46 @@ class Feeds:
             listed = feed.listed(question.bucket, question.after, question.limit)
         except StorageError:
             return FeedReply(question.id, Status.FENCED)
+        feed.watchers[member] = partial(self._notify, member, feed.bucket)
         count = self._view.ring.partitions
         partitions = complete(node, self._scanner, feed, question.bucket, range(count))
         is_building = feed.partitions_done(count) < count
         return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
 
+    def wait(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
+        if self._changed_ms.get(bucket, inf) >= since_ms or self._view.level < _WAKING_LEVEL:
+            reply(True)
+            return
+        waiting = self._waiting.setdefault(bucket, {})
+        waiting[reply] = None
+
+        def on_time() -> None:
+            if reply in waiting:
+                del waiting[reply]
+                reply(False)
+
+        self._ports.scheduler.call_later(timeout_ms, on_time)
+
+    def _notify(self, member: int, bucket: bytes) -> None:
+        if member == self._ports.number:
+            self._wake(bucket)
+        elif self._view.level >= _WAKING_LEVEL:
+            self._peers.send(member, FeedChanged(bucket))
+
+    def _wake(self, bucket: bytes) -> None:
+        if bucket in self._changed_ms:
+            self._changed_ms[bucket] = self._ports.clock.monotonic_ms()
+        waiting = self._waiting.pop(bucket, {})
+        for reply in waiting:
+            self._ports.scheduler.call_soon(partial(reply, True))
+        waiting.clear()
+
     def on_ring(self) -> None:
-        """Start the task that adds expired keys to change feeds, if any feed exists. It ends when no feed is left."""
+        """Wake all readers, as members, feeds or rights may have changed. Also start the task that adds expired keys to
+        change feeds, if any feed exists. It ends when no feed is left."""
+        self._changed_ms = dict.fromkeys([feed.bucket for feed in self._feeds()], self._ports.clock.monotonic_ms())
+        for bucket in list(self._waiting):
+            self._wake(bucket)
         if not self._running and self._feeds():
             self._running = True
             run(self._run_timers(), lambda _: None)

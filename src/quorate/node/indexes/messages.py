@@ -78,3 +78,9 @@ class FeedAsk(PeerMessage, frozen=True, tag=134):
     """The most entries to return. With 0, the reply has only `end`, the feed's current position."""
 
     replies = (FeedReply,)
+
+
+class FeedChanged(PeerMessage, frozen=True, tag=136):
+    """Reports that the sender's list has grown since the receiver last sent a `FeedAsk`. It needs level 10."""
+
+    bucket: Bucket

@@ -84,6 +84,9 @@ class IndexService:
     def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
         run(self._feeds.lists(request), reply)
 
+    def wait_for_feed(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
+        self._feeds.wait(bucket, since_ms, timeout_ms, reply)
+
     def change(self, change: IndexChange, reply: Reply) -> None:
         run(self._change(change), reply)
 

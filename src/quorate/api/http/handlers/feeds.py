@@ -13,7 +13,7 @@ from aiohttp import web
 
 from quorate.api.arguments import cursor
 from quorate.api.http.bodies import send
-from quorate.api.http.call import Call, ask, json_answer, json_headers
+from quorate.api.http.call import Call, answer_of, ask, json_answer, json_headers
 from quorate.api.http.documents import Name, SiblingDocument, name_of
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.parameters import Parameter
@@ -22,13 +22,12 @@ from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data import feeds
 from quorate.data.typed.typed_values import siblings_of
 from quorate.node.indexes.declarations import feed_change
-from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
+from quorate.node.indexes.feed_protocol import POLL_MS, WAIT_MS_MAX, Repeats
 from quorate.node.versions.context_tokens import encode_context
 
 EVENT_STREAM: Final = "text/event-stream"
-IDLE_POLLS: Final = 50
-"""An idle stream sends its cursor after this many polls. That keeps the cursor from expiring, and the connection
-open."""
+CLOSING_CHECK_MS: Final = 1_000
+"""How often an idle stream checks whether its client has left or the node is stopping."""
 FAILING_MS_MAX: Final = 30_000
 """A stream ends if its polls have failed for this long. The client may then reach a healthier node."""
 
@@ -105,18 +104,18 @@ async def _stream(call: Call, page: feeds.ChangesPage) -> web.StreamResponse:
     headers = {"Content-Type": EVENT_STREAM, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
     response = web.StreamResponse(headers={**headers, "Quorate-Request-Id": call.request_id, "Server": "Quorate"})
     response.force_close()
-    repeats, idle, clock = Repeats(), IDLE_POLLS, call.server.clock
+    repeats, sent_ms, clock = Repeats(), -inf, call.server.clock
     polled_ms = clock.monotonic_ms()
     with suppress(ConnectionError):
         await response.prepare(call.request)
         try:
-            while not call.server.closing and call.request.transport is not None:
+            while _is_open(call):
                 new = [change for change in page.changes if repeats.is_new(change.key, change.state)]
-                idle += 1
-                if new or idle >= IDLE_POLLS:
-                    idle = 0
+                # An idle stream sends only its cursor, which keeps the connection open.
+                if new or clock.monotonic_ms() - sent_ms >= WAIT_MS_MAX:
+                    sent_ms = clock.monotonic_ms()
                     await _write(call, response, _events(new, page.cursor))
-                await asyncio.sleep(0 if page.more else POLL_MS / 1000)
+                await _wait(call, page)
                 call.check_again()
                 polled = await _poll(call, page.cursor, polled_ms + FAILING_MS_MAX)
                 page = polled or feeds.ChangesPage([], page.cursor, False)
@@ -125,6 +124,19 @@ async def _stream(call: Call, page: feeds.ChangesPage) -> web.StreamResponse:
             await response.write(b"event: problem\ndata: %b\n\n" % problem.body(call.request_id))
         await response.write_eof()
     return response
+
+
+def _is_open(call: Call) -> bool:
+    return not call.server.closing and call.request.transport is not None
+
+
+async def _wait(call: Call, page: feeds.ChangesPage) -> None:
+    """Wait like `feeds.wait`, but end early if the stream is closing."""
+    await asyncio.sleep(0 if page.more else POLL_MS / 1000)
+    wait = partial(call.store.indexes.wait_for_feed, call.path["bucket"], page.read_ms, CLOSING_CHECK_MS)
+    for _ in range(0 if page.more else WAIT_MS_MAX // CLOSING_CHECK_MS):
+        if not _is_open(call) or await answer_of(wait):
+            return
 
 
 def _events(changes: list[feeds.KeyChange], after: str) -> bytes:

@@ -5,7 +5,7 @@ KV.FEED ON|OFF bucket
     -> the bucket's indexes, as JSON
 KV.QUERY bucket index [EQ value | [FROM value] [TO value]] [LIMIT n] [REV] [VALUES] [CURSOR c] [TIMEOUT ms]
     -> [cursor, [key ...]], with VALUES [cursor, [[key, what KV.GET replies] ...]]
-KV.CHANGES bucket [CURSOR c] [LIMIT n] [TIMEOUT ms]
+KV.CHANGES bucket [CURSOR c] [LIMIT n] [WAIT ms] [TIMEOUT ms]
     -> [cursor, [[key, event, what KV.GET replies] ...], 1 if more changes are waiting]
 """
 
@@ -29,6 +29,7 @@ from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds, indexes
 from quorate.data.session import Options, Session
 from quorate.node.indexes.declarations import Index, IndexChange, IndexType, feed_change
+from quorate.node.indexes.feed_protocol import WAIT_MS_MAX
 from quorate.node.indexes.queries import IndexesDocument
 from quorate.node.store import KeysPage
 
@@ -112,6 +113,7 @@ def _encoded(page: KeysPage, values: bool) -> bytes:
 _CHANGES_OPTIONS: Final[dict[bytes, Convert]] = {
     b"CURSOR": cursor,
     b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
+    b"WAIT": integer_option("WAIT", 0, WAIT_MS_MAX),
     b"TIMEOUT": time_limit,
 }
 
@@ -126,16 +128,24 @@ def kv_feed(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
     options = parse_options(arguments, 2, _CHANGES_OPTIONS)
     server, timeout_ms = connection.server, connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))
+    bucket, limit, wait_ms = arguments[1], options.get(b"LIMIT", 100), options.get(b"WAIT", 0)
     session = Session(server.database, connection.account, Options(timeout_ms=timeout_ms))
     pending = connection.pending_reply()
+
+    async def read() -> feeds.ChangesPage:
+        page = await feeds.changes(session, server.store, bucket, options.get(b"CURSOR", ""), limit)
+        if page.changes or not wait_ms or not await feeds.wait(session, server.store, bucket, page, wait_ms):
+            return page
+        # A new session has the user's current rights, and a time limit that leaves out the wait.
+        renewed = Session(server.database, connection.account, Options(timeout_ms=timeout_ms))
+        return await feeds.changes(renewed, server.store, bucket, page.cursor, limit)
 
     def on_page(page: feeds.ChangesPage) -> None:
         rows = [[replies.bulk(key), replies.bulk(event.encode()), got(result)] for key, event, result in page.changes]
         changes = replies.array([replies.array(row) for row in rows])
         pending.fill(replies.array([replies.bulk(page.cursor.encode()), changes, b":%d\r\n" % page.more]))
 
-    read = feeds.changes(session, server.store, arguments[1], options.get(b"CURSOR", ""), options.get(b"LIMIT", 100))
-    session.run(read, pending.unless_failed(on_page))
+    session.run(read(), pending.unless_failed(on_page))
 
 
 COMMANDS = [
