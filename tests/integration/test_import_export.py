@@ -289,11 +289,21 @@ def test_a_misspelled_bucket_replaces_no_export(shared_cluster: Cluster, tmp_pat
     path.write_text("earlier")
     assert shared_cluster.cli("export", "ctiies", str(path)).returncode == 4
     assert [file.read_text() for file in tmp_path.iterdir()] == ["earlier"]
-    for command in (("repair", "ctiies"), ("bucket", "delete", "ctiies", "--yes")):
+    for command in (("repair", "ctiies"), ("bucket", "delete", "ctiies", "--yes"), ("index", "create", "ciites", "i")):
         assert b"quorate bucket list" in shared_cluster.cli(*command).stderr
     assert shared_cluster.cli("export", "ctiies", "--allow-empty").returncode == 0
-    assert shared_cluster.cli("bucket", "set", "cities", "ttl=60").returncode == 0
-    assert (shared_cluster.cli("export", "cities", str(path)).returncode, path.read_text()) == (0, "")
+
+
+def test_a_deleted_bucket_with_properties_replaces_no_export(shared_cluster: Cluster, tmp_path: Path) -> None:
+    path = tmp_path / "towns.jsonl"
+    for command in (("bucket", "set", "towns", "ttl=600"), ("put", "towns", "k", "v"), ("export", "towns", str(path))):
+        assert shared_cluster.cli(*command).returncode == 0
+    earlier = path.read_text()
+    assert shared_cluster.cli("bucket", "delete", "towns", "--yes").returncode == 0
+    assert (shared_cluster.cli("export", "towns", str(path)).returncode, path.read_text()) == (4, earlier)
+    new = shared_cluster.cli("export", "towns", str(tmp_path / "new.jsonl"))
+    assert (new.returncode, b"warning" in new.stderr, (tmp_path / "new.jsonl").read_text()) == (0, True, "")
+    assert (shared_cluster.cli("export", "towns", str(path), "--allow-empty").returncode, path.read_text()) == (0, "")
 
 
 def test_a_table_that_is_gone_replaces_no_export(shared_cluster: Cluster, tmp_path: Path) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import click
 import pytest
 
@@ -20,6 +22,9 @@ from quorate.cli.main import run
         ("set carts alice milk", 2, "'put'"),
         ("GET carts alice", 2, "'get'"),
         ("bucket create carts", 2, "quorate bucket set"),
+        ("backup verfy", 2, "quorate backup verify"),
+        ("backup lsit /backups", 2, "quorate backup list"),
+        ("backup restore /backups", 2, "quorate restore"),
         ("get carts", 2, "Missing argument 'KEY'"),
         ("put carts alice milk --ttl soon", 2, "1h30m"),
     ],
@@ -27,6 +32,16 @@ from quorate.cli.main import run
 def test_a_guess_leads_somewhere(line: str, code: int, shown: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(line.split()) == code
     assert shown in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("folder", ["backups", "nightly", "./verfy", "lists"])
+def test_other_words_and_existing_folders_name_a_backup(
+    folder: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "lists").mkdir()
+    assert run(["backup", folder, "--help"]) == 0
+    assert "Usage: quorate backup create" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import click
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
 from quorate.cli.connections.link import Link
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
@@ -51,6 +52,7 @@ def create_command(
     """
     stored = bucket_bytes(bucket)
     with Link(node, password) as link:
+        warn_if_unknown(link, stored)
         arguments = [_bytes(name), _bytes(name if field is None else field), _bytes(kind)]
         document = link.document("KV.INDEX", "CREATE", stored, *arguments, write=True)
         if not no_wait:

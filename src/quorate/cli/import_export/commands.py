@@ -233,7 +233,7 @@ def _position(progress: Progress) -> str:
 )
 @click.argument("bucket")
 @click.argument("file", required=False, type=PathOrS3(dir_okay=False, allow_dash=True))
-@click.option("--allow-empty", is_flag=True, help="Write an empty export if BUCKET has no keys and no properties.")
+@click.option("--allow-empty", is_flag=True, help="Write an empty export if BUCKET has no keys.")
 @click.option(
     "--accept-partial-transactions", "accepts_partial", is_flag=True,
     help="Read a conflicts=none bucket key by key, without a snapshot. The export can contain a part of a transaction.",
@@ -257,8 +257,8 @@ def export_command(
     FILE appears when it is complete. Clients can go on writing: the export has all of a transaction's writes to BUCKET,
     or none. For S3, and for stdout if conflicts=none, it is first written to the temporary folder (TMPDIR).
 
-    If BUCKET has no keys and no properties, its name may be misspelled: FILE stays as it is, and the exit code is 4.
-    The same holds for a DynamoDB table that has been deleted.
+    If BUCKET has no keys, FILE stays as it is, and the exit code is 4. A bucket that has properties gets an empty
+    export and a warning instead, unless that would replace an earlier export, or BUCKET is a deleted DynamoDB table.
     """
     name, patience = bucket_bytes(bucket), Patience(patience_s)
     access = partial(ClusterAccess, node, password, patience.attempt_ms)
@@ -269,14 +269,27 @@ def export_command(
         count = asyncio.run(_export(access, name, out, is_stream, accepts_partial, concurrency, patience))
         if not (count or allow_empty):
             with Link(node, password) as link:
-                if name.startswith(BUCKET_PREFIX):  # Even an empty table has a key, its description.
-                    raise NotFound("nothing was exported: this table does not exist. Check its name")
-                if not has_properties(link, name):
-                    raise NotFound(f"nothing was exported: {unknown_bucket(name)}, or add --allow-empty")
+                _check_empty_export(link, name, file)
     if as_json:
         click.echo(json.dumps({"bucket": bucket, "keys": count}), err=file is None)
     else:
         click.echo(f"exported {count} keys", err=True)
+
+
+def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | None) -> None:
+    """Raise `NotFound` if `bucket` may be misspelled, or `file` may be the only copy of its deleted keys. Else warn."""
+    if bucket.startswith(BUCKET_PREFIX):  # Even an empty table has a key, its description.
+        raise NotFound("nothing was exported: this table does not exist. Check its name")
+    if not has_properties(link, bucket):
+        raise NotFound(f"nothing was exported: {unknown_bucket(bucket)}, or add --allow-empty")
+    problem = f"bucket '{printable(bucket)}' has no keys"
+    if isinstance(file, ObjectStore):
+        replaces = bool(s3_files.size_or_none(file, ""))
+    else:
+        replaces = file is not None and not export_files.is_stream(file) and file.exists() and file.stat().st_size > 0
+    if replaces:
+        raise NotFound(f"nothing was exported: {problem}. To replace {file} with an empty export, add --allow-empty")
+    click.echo(f"warning: {problem}", err=True)
 
 
 async def _export(

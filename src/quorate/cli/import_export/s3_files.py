@@ -53,8 +53,8 @@ def downloaded(store: ObjectStore) -> Iterator[Path]:
 
 def _objects(store: ObjectStore) -> dict[str, int]:
     """Return the sizes of the objects to import, by their names relative to `store`."""
-    size = _size(store, "") if store.prefix else None
-    if not size and _size(store, SUMMARY) is not None:  # Some services show a folder as an empty object.
+    size = size_or_none(store, "") if store.prefix else None
+    if not size and size_or_none(store, SUMMARY) is not None:  # Some services show a folder as an empty object.
         data = {f"data/{name}": size for name, size in store.sizes("data") if "/" not in name and name.strip(".")}
         return {SUMMARY: 0, FILES: 0, **data}
     if size is not None:
@@ -63,7 +63,7 @@ def _objects(store: ObjectStore) -> dict[str, int]:
     raise NotFound(f"there is no object {store}. Name a file, or the folder of a DynamoDB export that has {SUMMARY}")
 
 
-def _size(store: ObjectStore, name: str) -> int | None:
+def size_or_none(store: ObjectStore, name: str) -> int | None:
     try:
         return store.size(name)
     except FileNotFoundError:

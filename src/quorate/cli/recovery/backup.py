@@ -6,6 +6,7 @@ storage that all nodes reach by the same path.
 
 from __future__ import annotations
 
+import difflib
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -34,17 +35,25 @@ from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup,
 
 NODES_AT_ONCE: Final = 1_024
 """All nodes are asked concurrently, up to this many, so that their copies are from nearly the same time."""
+_SYNONYMS: Final = {"ls": "backup list", "check": "backup verify", "help": "backup --help", "restore": "restore"}
 
 folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
 
 
 class _BackupGroup(click.Group):
-    """`quorate backup DEST` means `quorate backup create DEST`."""
+    """`quorate backup DEST` means `quorate backup create DEST`, unless DEST looks like a mistyped command."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        return super().resolve_command(ctx, args if args[0] in self.commands else ["create", *args])
+        word = args[0]
+        if word in self.commands:
+            return super().resolve_command(ctx, args)
+        if word.isalpha() and not Path(word).is_dir():
+            meant = {name: f"backup {name}" for name in self.commands} | _SYNONYMS
+            for near in difflib.get_close_matches(word.lower(), meant, n=1, cutoff=0.75):
+                ctx.fail(f"No such command {word!r}. Run `quorate {meant[near]}`, or write ./{word} for a folder")
+        return super().resolve_command(ctx, ["create", *args])
 
 
 @click.group(
