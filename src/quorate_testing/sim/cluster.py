@@ -142,6 +142,8 @@ class Cluster:
         founding_ring = make_ring(nodes, defaults.n, self.layout)
         metadata = ClusterMetadata(staged(founding_ring), table or table_with(defaults))
         self.level = max(level, FEATURE_LEVEL_MIN) if level else FEATURE_LEVEL_MAX
+        self.pins = self.level == FEATURE_LEVEL_MAX and streams.stream("placement").chance(0.25)
+        """True if the workload should use `placement=together`."""
         self.founding = to_value(metadata.at_level(self.level), 0)
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.gone_by_now = self._gone_by_now
@@ -160,6 +162,10 @@ class Cluster:
         )
         self.graves = self._make_graves(observer)
         self._make_hooks()
+
+    def placement_of(self, bucket: str) -> dict[str, str]:
+        """The `placement` that a workload gives a bucket, or with "" the defaults. Empty for most seeds."""
+        return {"placement": "together"} if self.pins and self.streams.stream("placement", bucket).chance(0.5) else {}
 
     def _make_graves(self, observer: Observer) -> Graves:
         """What has been collected, judged by where each record lies."""

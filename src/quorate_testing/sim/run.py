@@ -352,6 +352,7 @@ class Simulation:
                 changes["w"] = "each"
             if bucket == BUCKET_EXPIRING:
                 changes["ttl"] = "3"
+            changes |= self.cluster.placement_of(bucket.decode())
             answers: list[Admin | Failure] = []
             node.set_bucket(bucket, changes, answers.append)
             self.wait_until(lambda answers=answers: bool(answers), SETTING_LIMIT_MS)  # type: ignore[misc]

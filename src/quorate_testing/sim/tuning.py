@@ -1,4 +1,4 @@
-"""Changes of a bucket: an operator who sets n, r, w and conflicts while clients use it and everything else goes wrong.
+"""Changes of a bucket: an operator who sets n, r, w, conflicts and placement while everything else goes wrong.
 
 He asks any node, and does not wait for the answer. What he chooses lets reads meet writes (R+W>N), so that no read may
 miss what was acknowledged before, with whatever n, r and w. If there is a bucket without
@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.base.failure import Failure
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.store import Admin
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import PROPERTIES
@@ -64,6 +65,10 @@ class Tuning:
         assert node is not None, "a machine that is ready runs one"
         bucket = BUCKET_REGISTERS if self._registers and fault.rng.chance(REGISTERS_SHARE) else BUCKET_CHANGING
         changes = self._changes(fault.rng) if bucket == BUCKET_CHANGING else self._other_n(fault.rng)
+        if self._cluster.pins and fault.rng.chance(0.5):
+            changes["placement"] = fault.rng.choice(("together", "spread", "default"))
+            if fault.rng.chance(0.3):
+                bucket, changes = DEFAULTS, {"placement": changes["placement"]}
         told = " ".join(f"{name}={value}" for name, value in changes.items())
         what = "conflicts" if "conflicts" in changes else "quorum"
 

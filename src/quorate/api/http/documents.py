@@ -12,7 +12,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX, REGIONS_MAX, REPLICAS_MAX
-from quorate.dynamo.ring.buckets import TTL_S_MAX, BucketProperties, Conflicts, Durability
+from quorate.dynamo.ring.buckets import TTL_S_MAX, BucketProperties, Conflicts, Durability, PlacementMode
 from quorate.node.membership.plans.losses import Loss
 
 NAME_LENGTH_MAX = 256
@@ -105,6 +105,8 @@ class QuorumDocument(msgspec.Struct, frozen=True):
     w: int
     regions: str | msgspec.UnsetType = msgspec.UNSET
     """Present only if the change moves the bucket to other regions."""
+    placement: PlacementMode | msgspec.UnsetType = msgspec.UNSET
+    """Present only if the change gives the bucket another placement."""
 
 
 class BucketDocument(msgspec.Struct, frozen=True):
@@ -155,6 +157,7 @@ class BucketChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     regions: RegionList | msgspec.UnsetType | None = msgspec.UNSET
     """With several regions: the names of those that store the bucket, separated by commas."""
     read_only: bool | msgspec.UnsetType | None = msgspec.UNSET
+    placement: PlacementMode | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class IntentDocument(msgspec.Struct, frozen=True):

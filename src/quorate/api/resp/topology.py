@@ -1,7 +1,8 @@
 """Presents the ring to Redis Cluster clients as ranges of slots, each with one master and no replicas.
 
 A partition's master is the first reachable member of its preference list, so clients that refresh their slots route
-around a dead node. Replicas are never listed, because some clients remember a node's first role for ever.
+around a dead node. Replicas are never listed, because some clients remember a node's first role for ever. If the bucket
+`default` has `placement=together`, one master has all slots.
 
 During a membership change, the view uses the ring that serves reads. With several regions, it has only the members of
 this node's region.
@@ -17,8 +18,10 @@ import msgspec
 from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import SLOTS
 from quorate.base.members import Departed, Member
+from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.schemes import placed_like
 from quorate.node.membership.metadata import read_ring
 from quorate.node.membership.regions import in_region, region_of
 from quorate.node.store import Store
@@ -49,25 +52,25 @@ class Topology:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._key: tuple[int, int, tuple[bool, ...]] | None = None
+        self._key: tuple[int, BucketProperties, tuple[bool, ...]] | None = None
         self._view: View | None = None
         self._lists: tuple[int, PreferenceLists] | None = None
 
     def view(self) -> View:
-        """Return the current view. It is rebuilt only when the ring, the default n or a member's reachability
+        """Return the current view. It is rebuilt only when the ring, the default bucket or a member's reachability
         changes."""
         store = self._store
         ring = read_ring(store.ring())
         ring = in_region(ring, region_of(ring, store.self_number()))
-        n = store.bucket_properties(DEFAULT_BUCKET).n
+        bucket = store.bucket_properties(DEFAULT_BUCKET)
         up = tuple([store.reachable(member.number) for member in ring.members])
-        if self._view is None or self._key != (ring.version, n, up):
+        if self._view is None or self._key != (ring.version, bucket, up):
             reachable = frozenset(member.number for member, is_up in zip(ring.members, up, strict=True) if is_up)
-            self._view = View(ring, self._ranges(ring, n, reachable), reachable)
-            self._key = (ring.version, n, up)
+            self._view = View(ring, self._ranges(ring, bucket, reachable), reachable)
+            self._key = (ring.version, bucket, up)
         return self._view
 
-    def _ranges(self, ring: Ring, n: int, reachable: frozenset[int]) -> list[SlotRange]:
+    def _ranges(self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int]) -> list[SlotRange]:
         if self._lists is None or self._lists[0] != ring.version:
             self._lists = (ring.version, PreferenceLists(ring))
         lists = self._lists[1]
@@ -75,7 +78,7 @@ class Topology:
         slots_each = SLOTS // ring.partitions
         ranges: list[SlotRange] = []
         for partition in range(ring.partitions):
-            preference = lists.of(partition, n)
+            preference = lists.of(placed_like(bucket.pin, partition, ring.partitions), bucket.n)
             candidates = preference.replicas + preference.fallbacks
             number = next((member for member in candidates if member in reachable), candidates[0])
             first = partition * slots_each

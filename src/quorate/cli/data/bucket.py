@@ -33,7 +33,8 @@ PLANS_MAX = 20
 """The most changes by other operators that this command waits for before it gives up."""
 CONFIRMATION_S = 10.0
 """How long the command waits for all members to adopt `conflicts=none` after the change has ended."""
-STAGED = ("n", "r", "w", "regions", "conflicts")
+_UNSHOWN = {"regions": ALL_REGIONS, "placement": "spread"}
+"""The values for which a node's reply leaves a property out."""
 _PROPERTIES = BucketSettings.__struct_fields__
 NOTES = {
     "lww": "Of keys that hold several siblings, only the one written last is kept.",
@@ -125,7 +126,7 @@ def show_command(bucket: str | None, defaults: bool, node: str, password: str | 
 )
 @click.argument("arguments", nargs=-1, required=True, metavar="[BUCKET] NAME=VALUE...")
 @defaults_option
-@click.option("--no-wait", is_flag=True, help="Do not wait until data has moved for a new n, r, w or conflicts.")
+@click.option("--no-wait", is_flag=True, help="Do not wait until data has moved.")
 @yes_option
 @node_options
 def set_command(
@@ -144,10 +145,12 @@ def set_command(
     durability=os       a write survives a killed process; fsync: a power cut too
     strict=false        a fallback replaces an unreachable replica; true: no fallbacks
     regions=eu,us       regions that store the bucket; w=each: a write waits for all of them
+    placement=spread    keys are spread over all nodes; together: all have the same
+                        replicas, which makes transactions faster
     read_only=true      refuse writes; `bucket load` still replaces the keys
     NAME=default        follow the defaults again; with --defaults: the number of hosts
 
-    A new n, r, w or conflicts takes effect once the replicas have the data, so no read misses an acknowledged write.
+    A new n, r, w, placement or conflicts takes effect once the replicas have the data, so no read misses a write.
     The command waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
     Changing conflicts needs every member. On a terminal, the command asks before it drops siblings.
     """
@@ -164,11 +167,7 @@ def set_command(
             if before["conflicts"] != "none" and document["conflicts"] == "none":
                 _wait_for_every_member(link, ended["ring_version"])
     show_document(document, as_json, _print)
-    if (
-        wanted is not None
-        and not no_wait
-        and any(document.get(name, ALL_REGIONS) != wanted[name] for name in STAGED if name in wanted)
-    ):
+    if wanted is not None and not no_wait and not wanted.items() <= (_UNSHOWN | document).items():
         click.echo("the change was taken back, by an operator or because a member did not answer", err=True)
         return ERROR
     if "becomes" in document:
@@ -260,7 +259,7 @@ def _print(document: dict[str, Any]) -> None:
 
 def property_texts(document: Mapping[str, Any]) -> list[str]:
     """Format the properties in `document` as `bucket set` takes them: ["n=3", "w=each"]."""
-    found = {name: value for name, value in document.items() if name not in ("bucket", "becomes", "every_region")}
+    found = {name: value for name, value in document.items() if name in _PROPERTIES}
     if document.get("every_region"):
         found["w"] = EACH
     return [f"{name}={shown_value(value)}" for name, value in found.items() if value is not None]

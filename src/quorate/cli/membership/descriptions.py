@@ -38,7 +38,8 @@ def bucket_text(change: dict[str, Any]) -> str:
 
 def quorum_text(quorum: dict[str, Any]) -> str:
     """Format a quorum as "n=3 r=2 w=2", with the bucket's regions and conflicts if `quorum` has them."""
-    return " ".join(f"{name}={quorum[name]}" for name in ("n", "r", "w", "regions", "conflicts") if name in quorum)
+    names = ("n", "r", "w", "regions", "placement", "conflicts")
+    return " ".join(f"{name}={quorum[name]}" for name in names if name in quorum)
 
 
 def plan_text(document: dict[str, Any]) -> str:

@@ -33,6 +33,8 @@ _QUORUM: Final = ("n", "r", "w")
 _OTHERS: Final = ("conflicts", "ttl", "durability", "strict")
 _REGIONS: Final = ("regions",)
 """Properties that are not restored, because the target cluster may have other regions."""
+_PLACEMENT: Final = ("placement",)
+"""Restored only where it was set. If each bucket that inherited it set it instead, they would not share replicas."""
 
 
 def check_kind_of_target(source: bytes, target: bytes) -> None:
@@ -138,7 +140,7 @@ def _effective(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -
 
 
 def _report_kept(name: str, present: Mapping[str, Any], settings: BucketSettings) -> None:
-    here = property_texts(present)
+    here = property_texts({"placement": "spread", **present})
     others = " ".join(text for text in _texts(asdict(settings)) if text not in here)
     if others:
         command = f"quorate bucket set {operands(name) if name else '--defaults'} {others}"
@@ -150,7 +152,7 @@ def _report_kept(name: str, present: Mapping[str, Any], settings: BucketSettings
 def _set(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLink) -> None:
     command: list[bytes | str] = ["KV.BUCKET", bucket] if bucket else ["KV.DEFAULTS"]
     title = _title(bucket.decode(errors="replace"))
-    for names in (_OTHERS, _QUORUM, _REGIONS):
+    for names in (_OTHERS, _QUORUM, _REGIONS, _PLACEMENT):
         texts = _texts(asdict(settings), names)
         if not texts:
             continue
@@ -168,7 +170,7 @@ def _title(name: str) -> str:
     return f"bucket {name}" if name else "the defaults"
 
 
-def _texts(values: Mapping[str, Any], names: tuple[str, ...] = _QUORUM + _OTHERS + _REGIONS) -> list[str]:
+def _texts(values: Mapping[str, Any], names: tuple[str, ...] = _QUORUM + _OTHERS + _REGIONS + _PLACEMENT) -> list[str]:
     return property_texts({name: values[name] for name in names})
 
 

@@ -88,7 +88,7 @@ def learn_ring(
         to_close += router.use_gateway(node if outside else None)
         answer = yield node, buckets_command()
         if buckets_command().accepts(answer):
-            router.set_buckets(replicas_of_buckets(answer), placement_of_buckets(answer) if ring.further else None)
+            router.set_buckets(replicas_of_buckets(answer), placement_of_buckets(answer))
         return
     raise _no_ring(failures)
 
@@ -130,7 +130,7 @@ def _in_words(failure: AttemptFailure) -> str:
 
 
 def placement_of_buckets(reply: Reply) -> dict[bytes, Placement]:
-    """Return the properties that decide each bucket's regions, from a reply to KV.BUCKETS."""
+    """Return the properties that decide each bucket's regions and pin, from a reply to KV.BUCKETS."""
     try:
         rows = msgspec.json.decode(reply, type=dict[str, Placement])
     except (TypeError, msgspec.DecodeError):

@@ -46,6 +46,7 @@ _TRIPS: Final = 3
 _FARTHEST_MS: Final = 300.0
 """The distance that is assumed for a region until it has been measured."""
 _BITS_SHIFT: Final = 8
+_PIN_SHIFT: Final = 16
 
 
 class Regions(Generic[NodeT]):
@@ -119,7 +120,7 @@ class Regions(Generic[NodeT]):
 
 
 class Schemes:
-    """Maps each bucket to its *scheme*: one integer that encodes its n and its regions. Other buckets have
+    """Maps each bucket to its *scheme*: one integer that encodes its n, regions and pin. Other buckets have
     `default`."""
 
     def __init__(
@@ -130,18 +131,11 @@ class Schemes:
         defaults: Placement,
         regions: Sequence[str],
     ) -> None:
-        self.of_bucket = of_bucket
-        self.default = default_n
-        self._trips: dict[bytes, int] = {}
+        self.of_bucket = {name: _scheme(n, placement.get(name, Placement()), regions) for name, n in of_bucket.items()}
+        self.default = _scheme(default_n, defaults, regions)
+        self._trips = {name: _trips(one, regions) for name, one in placement.items()}
         """For each bucket, the number of round trips between regions that a write takes."""
-        self._default_trips = 0
-        if len(regions) > 1:
-            bits = _bits(defaults, regions)
-            self.default = default_n | bits << _BITS_SHIFT
-            self._default_trips = _trips(defaults, bits)
-            found = {name: _bits(one, regions) for name, one in placement.items()}
-            self.of_bucket = {name: n | found.get(name, 0) << _BITS_SHIFT for name, n in of_bucket.items()}
-            self._trips = {name: _trips(placement[name], its_bits) for name, its_bits in found.items()}
+        self._default_trips = _trips(defaults, regions)
 
     def trips(self, bucket: bytes, command: Command) -> int:
         """Return how many round trips between regions the coordinator of `command` has to wait for."""
@@ -152,9 +146,15 @@ class Schemes:
         return 0 if trips == 1 and command.safety is Safety.READ else trips
 
 
-def replicas_and_regions(scheme: int) -> tuple[int, int]:
-    """Decode a scheme into n and the bit mask of its regions."""
-    return scheme % (1 << _BITS_SHIFT), scheme >> _BITS_SHIFT
+def _scheme(n: int, placement: Placement, regions: Sequence[str]) -> int:
+    pin = 0 if placement.pinned_to is None else placement.pinned_to + 1
+    return n | _bits(placement, regions) << _BITS_SHIFT | pin << _PIN_SHIFT
+
+
+def decode_scheme(scheme: int) -> tuple[int, int, int | None]:
+    """Return a scheme's n, the bit mask of its regions, and the partition to which it is pinned."""
+    pin, rest = divmod(scheme, 1 << _PIN_SHIFT)
+    return rest % (1 << _BITS_SHIFT), rest >> _BITS_SHIFT, pin - 1 if pin else None
 
 
 def _bits(placement: Placement, regions: Sequence[str]) -> int:
@@ -162,5 +162,5 @@ def _bits(placement: Placement, regions: Sequence[str]) -> int:
     return bits_of(replace(properties, regions=placement.regions), regions)
 
 
-def _trips(placement: Placement, bits: int) -> int:
-    return 2 if bits & TOGETHER else int(placement.every_region)
+def _trips(placement: Placement, regions: Sequence[str]) -> int:
+    return 2 if _bits(placement, regions) & TOGETHER else int(placement.every_region)

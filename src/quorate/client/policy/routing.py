@@ -35,11 +35,12 @@ from quorate.base.limits import (
     RECONNECT_DELAY_MIN_MS,
     SLOTS,
 )
-from quorate.client.policy.regions import Regions, Schemes, replicas_and_regions
+from quorate.client.policy.regions import Regions, Schemes, decode_scheme
 from quorate.client.wire.protocol import NO_SLOT, SUSPECTS_NODE, AttemptFailure, Command, FailureKind, Safety
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.schemes import placed_like
 from quorate.net.address import split_address
 from quorate.node.membership.regions import RegionalLists, nodes_of_largest, regions_of
 
@@ -169,8 +170,8 @@ class _View(Generic[NodeT]):
         partition = slot // self._slots_per_partition
         found = table[partition]
         if found is None:
-            n, bits = replicas_and_regions(scheme)
-            numbers = self._lists.serving(self.region, n, bits).replicas(partition, n)
+            n, bits, pin = decode_scheme(scheme)
+            numbers = self._lists.serving(self.region, n, bits).replicas(placed_like(pin, partition, len(table)), n)
             found = table[partition] = tuple(self.by_number[m] for m in numbers if m in self.by_number)
         return found
 
@@ -292,8 +293,8 @@ class Router(Generic[NodeT]):
         return departed
 
     def set_buckets(self, of_bucket: Mapping[bytes, int], placement: Mapping[bytes, Placement] | None = None) -> None:
-        """Set the n of the buckets in `of_bucket`, and their regions from `placement`. Other buckets have the
-        defaults."""
+        """Set the n of the buckets in `of_bucket`, and their regions and pins from `placement`. Other buckets have
+        the defaults."""
         if self._of_bucket != of_bucket or self._placement != (placement or {}):
             self._of_bucket = dict(of_bucket)
             self._placement = placement or {}

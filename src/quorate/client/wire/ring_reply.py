@@ -8,11 +8,12 @@ from quorate.dynamo.ring.transition import StagedRing
 
 
 class Placement(msgspec.Struct, frozen=True):
-    """The properties of a bucket that decide which regions its requests go to. Other properties are ignored."""
+    """The properties of a bucket that decide where its requests go, beside n. Other properties are ignored."""
 
     conflicts: str = ""
     every_region: bool = False
     regions: str = ""
+    pinned_to: int | None = None
 
 
 class RingReply(StagedRing, frozen=True):
@@ -21,4 +22,4 @@ class RingReply(StagedRing, frozen=True):
     default_n: int = 0
     """The n of buckets without properties; 0 if the node does not report it."""
     defaults: Placement = Placement()
-    """The placement of buckets without properties, if the cluster has several regions."""
+    """The placement of buckets without properties, if they are pinned or the cluster has several regions."""

@@ -7,12 +7,13 @@ const FIELDS = {
   n: ["Replicas (n)", "number"], r: ["Read quorum (r)", "number"], w: ["Write quorum (w)", "number"],
   conflicts: ["Conflicts", ["siblings", "lww", "none"]], ttl: ["TTL in s (0: forever)", "number"],
   durability: ["Durability", ["os", "fsync"]], strict: ["Strict", ["false", "true"]],
+  placement: ["Placement", ["spread", "together"]],
 };
 const FURTHER = { regions: ["Regions", "text"] }; // Shown where it is set.
 let loaded = null;
 
 /** The properties as a person sets them. */
-const settings = ({ every_region: each, ...properties }) => (each ? { ...properties, w: "each" } : properties);
+const settings = ({ every_region: each, pinned_to: _, placement = "spread", ...others }) => ({ ...others, placement, ...(each && { w: "each" }) });
 
 export function setUpBuckets() {
   byId("bucket-load").addEventListener("click", () => load());

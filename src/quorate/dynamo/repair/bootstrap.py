@@ -28,7 +28,7 @@ from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.schemes import sources_awaited
+from quorate.dynamo.ring.schemes import has_one_replica, sources_awaited
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.storage.documents import opened, sealed
@@ -160,7 +160,7 @@ class Bootstrap:
     def holds_back(self, partition: int, n: int) -> bool:
         """True if reads must avoid this partition: it is bootstrapping, and buckets of scheme `n` have other
         replicas."""
-        return partition in self.partitions and (n > 1 or self._view.has_regions)
+        return partition in self.partitions and (not has_one_replica(n) or self._view.has_regions)
 
     def on_state(self, peer: int, is_empty: bool, keeps_hints_for: list[int]) -> None:
         """Handle a peer's report on its store, which comes when it connects and when `introduce` asks for it."""

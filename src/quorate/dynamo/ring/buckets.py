@@ -1,4 +1,4 @@
-"""Bucket properties: N, R and W, conflict handling, TTL and durability.
+"""Bucket properties: N, R and W, conflict handling, placement, TTL and durability.
 
 Properties are cluster metadata, and share the ring's version, so all clients of a bucket get the same behaviour. A
 change that moves data runs in stages, as a *plan* (`transition`).
@@ -14,6 +14,7 @@ from typing import Any, Literal, get_args
 
 import msgspec
 from msgspec import UNSET, UnsetType
+from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
@@ -21,7 +22,11 @@ from quorate.base.plain_text import operands
 
 Conflicts = Literal["siblings", "lww", "none"]
 Durability = Literal["os", "fsync"]
+PlacementMode = Literal["spread", "together"]
 
+PINS = 24
+"""Buckets with `placement=together` are pinned to one of this many first partitions, whose owners take turns. Each pin
+that is in use costs every node a set of Merkle trees."""
 COPIES_MAX = 3
 """The default N grows with the number of hosts, up to this limit."""
 EACH = "each"
@@ -34,7 +39,11 @@ DEFAULTS = b""
 """The bucket name that stands for the cluster's defaults. No real bucket has an empty name."""
 TTL_S_MAX = 100 * 365 * 86_400
 _TTL_RULE = f"ttl must be a whole number of seconds from 0 (never expire) to {TTL_S_MAX}"
-_CHOICES: dict[str, tuple[str, ...]] = {"conflicts": get_args(Conflicts), "durability": get_args(Durability)}
+_CHOICES: dict[str, tuple[str, ...]] = {
+    "conflicts": get_args(Conflicts),
+    "durability": get_args(Durability),
+    "placement": get_args(PlacementMode),
+}
 """The properties whose value is one of a few words. The others are integers, booleans or a list of regions."""
 _YES_OR_NO = {"true": True, "false": False}
 
@@ -63,6 +72,16 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The names of the regions that store the bucket, separated by commas. Unset means all regions."""
     read_only: bool | UnsetType = UNSET
     """True if clients cannot write. Only an operator's bulk load, rollback or `restore --replace` changes the keys."""
+    placement: Literal["together"] | UnsetType = UNSET
+    """Set if all keys have the same replicas. Otherwise the bucket is spread over all members."""
+    pinned_to: int | UnsetType = UNSET
+    """With `placement=together`, the partition whose replicas store the bucket, modulo the number of partitions. It
+    follows from the bucket's name, and is 0 for all buckets that inherit `placement`."""
+
+    @property
+    def pin(self) -> int | None:
+        """`pinned_to`, or None if the bucket is spread."""
+        return None if self.pinned_to is UNSET else self.pinned_to
 
     @property
     def region_names(self) -> list[str]:
@@ -123,6 +142,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 document["becomes"]["conflicts"] = after.conflicts
             if after.regions != self.regions:
                 document["becomes"]["regions"] = after.regions or ALL_REGIONS
+            if after.pinned_to != self.pinned_to:
+                document["becomes"]["placement"] = after.placement or "spread"
         return document
 
 
@@ -138,6 +159,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     strict: bool | None = None
     regions: str | None = None
     read_only: bool | None = None
+    placement: PlacementMode | None = None
 
     def changed(self, changes: Mapping[str, str]) -> BucketSettings:
         """Return these settings with `changes` applied, which map property names to text. Raises `CallerError`."""
@@ -148,8 +170,8 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         values: dict[str, Any] = {name: _parsed(name, text) for name, text in changes.items()}
         return msgspec.structs.replace(self, **values)
 
-    def over(self, below: BucketProperties) -> BucketProperties:
-        """Return the result of applying these settings over `below`. Setting n also resets r and w to a majority."""
+    def over(self, below: BucketProperties, bucket: bytes = DEFAULTS) -> BucketProperties:
+        """Apply these settings of `bucket` over `below`. Setting n also resets r and w to a majority."""
         n, r, w, strict = below.n, below.r, below.w, below.strict
         conflicts = below.conflicts if self.conflicts is None else self.conflicts
         if self.n is not None:
@@ -161,6 +183,9 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         elif self.w == EACH:
             w = majority(n)
         inherited = UNSET if conflicts == "none" else below.every_region
+        pinned_to = below.pinned_to if self.placement is None else UNSET
+        if self.placement == "together":
+            pinned_to = 0 if bucket == DEFAULTS else xxh3_64_intdigest(bucket) % PINS
         return BucketProperties(
             n,
             r if self.r is None else self.r,
@@ -172,11 +197,15 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             inherited if self.w is None else self.w == EACH or UNSET,
             below.regions if self.regions is None else self.regions,
             self.read_only or UNSET,
+            UNSET if pinned_to is UNSET else "together",
+            pinned_to,
         )
 
     def with_quorum_of(self, other: BucketSettings) -> BucketSettings:
-        """Return these settings with the n, r, w and regions of `other`."""
-        return msgspec.structs.replace(self, n=other.n, r=other.r, w=other.w, regions=other.regions)
+        """Return these settings with the n, r, w, regions and placement of `other`."""
+        return msgspec.structs.replace(
+            self, n=other.n, r=other.r, w=other.w, regions=other.regions, placement=other.placement
+        )
 
 
 NOTHING_SET = BucketSettings()
@@ -202,12 +231,12 @@ class BucketTable(msgspec.Struct, frozen=True):
         """Return the effective properties of `bucket`. For `DEFAULTS`, return those of a bucket without settings."""
         defaults = self._defaults()
         settings = self.buckets.get(bucket)
-        return defaults if settings is None else settings.over(defaults)
+        return defaults if settings is None else settings.over(defaults, bucket)
 
     def all_properties(self) -> dict[bytes, BucketProperties]:
         """Return the effective properties of `DEFAULTS`, followed by those of each bucket that has settings."""
         defaults = self._defaults()
-        return {DEFAULTS: defaults, **{name: settings.over(defaults) for name, settings in self.buckets.items()}}
+        return {DEFAULTS: defaults, **{name: one.over(defaults, name) for name, one in self.buckets.items()}}
 
     def _defaults(self) -> BucketProperties:
         quorum = majority(self.copies)
@@ -233,8 +262,8 @@ class BucketTable(msgspec.Struct, frozen=True):
         return table
 
     def with_quorums_of(self, other: BucketTable, several_regions: bool = False) -> BucketTable:
-        """Return the table to use while a plan runs: this (new) table, with the n, r, w and regions of the old table
-        `other`.
+        """Return the table to use while a plan runs: this (new) table, with the n, r, w, regions and placement of the
+        old table `other`.
 
         A bucket also keeps its old `conflicts` if it is `other.converts`, or if it changes to `conflicts=none` and
         either had an R or W below a majority or spans several regions.
@@ -295,6 +324,7 @@ def default_properties(hosts: int) -> BucketProperties:
 def table_with(defaults: BucketProperties) -> BucketTable:
     """Return a table whose defaults are explicitly set to `defaults`."""
     settings = {name: value for name, value in msgspec.structs.asdict(defaults).items() if value is not UNSET}
+    settings.pop("pinned_to", None)
     if settings.pop("every_region", False):
         settings["w"] = EACH
     return BucketTable(defaults=BucketSettings(**settings))

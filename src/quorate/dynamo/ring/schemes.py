@@ -3,6 +3,9 @@
 Buckets with the same N have the same replicas for each partition, so they share preference lists and Merkle trees. In a
 steady cluster with one region, a bucket's scheme is simply its N. Otherwise it also encodes the bucket's regions, and
 the values before and after a running *plan*, which is a staged change of the ring (`transition`).
+
+A bucket with `placement=together` is *pinned* to one partition: all its keys have the replicas of that partition. Its
+scheme encodes that partition too.
 """
 
 from __future__ import annotations
@@ -25,7 +28,9 @@ Scheme = int
 _SHIFT: Final = 8
 _COPIED: Final = 1 << 2 * _SHIFT - 1
 """Set in a scheme whose buckets have non-voting copies in other regions (`is_copied`). It uses a spare bit of the field
-for N, because a stored scheme has only four bytes."""
+for N."""
+_PINS_SHIFT: Final = 4 * _SHIFT
+_BYTE: Final = (1 << _SHIFT) - 1
 
 assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
 
@@ -50,7 +55,7 @@ def is_copied(scheme: Scheme) -> bool:
 
 def _pair(bits: int) -> tuple[int, int]:
     before = bits >> _SHIFT
-    return (before, bits & (1 << _SHIFT) - 1) if before else (bits, bits)
+    return (before, bits & _BYTE) if before else (bits, bits)
 
 
 def counts_of(scheme: Scheme) -> tuple[int, int]:
@@ -60,12 +65,28 @@ def counts_of(scheme: Scheme) -> tuple[int, int]:
 
 def regions_kept(scheme: Scheme) -> tuple[int, int]:
     """Return the bit sets of the scheme's regions before and after the plan."""
-    return _pair(scheme >> 2 * _SHIFT)
+    return _pair(scheme >> 2 * _SHIFT & (1 << 2 * _SHIFT) - 1)
+
+
+def pins_of(scheme: Scheme) -> tuple[int | None, int | None]:
+    """Return the partition to which the scheme is pinned, before and after the plan. None means that it is spread."""
+    before, after = divmod(scheme >> _PINS_SHIFT, 1 << _SHIFT)
+    return before - 1 if before else None, after - 1 if after else None
+
+
+def placed_like(pinned_to: int | None, partition: int, partitions: int) -> int:
+    """Return the partition whose preference list a bucket uses for its keys in `partition`."""
+    return partition if pinned_to is None else pinned_to % partitions
+
+
+def has_one_replica(scheme: Scheme) -> bool:
+    """True if N is 1, both before and after the plan."""
+    return scheme & _COPIED - 1 == 1
 
 
 def changes_nothing(scheme: Scheme) -> bool:
-    """True if the scheme has the same N and the same regions before and after the plan."""
-    return counts_of(scheme)[0] == counts_of(scheme)[1] and regions_kept(scheme)[0] == regions_kept(scheme)[1]
+    """True if the scheme has the same N, regions and pin before and after the plan."""
+    return all(before == after for before, after in (counts_of(scheme), regions_kept(scheme), pins_of(scheme)))
 
 
 class Quorum(msgspec.Struct, frozen=True):
@@ -81,6 +102,8 @@ class Quorum(msgspec.Struct, frozen=True):
     copied: bool = False
     """True for a `conflicts=none` bucket that runs consensus in one region, and keeps non-voting copies in the
     others."""
+    pinned_to: int | None = None
+    """With `placement=together`, the partition whose replicas store the whole bucket."""
 
     @property
     def before(self) -> Quorum:
@@ -94,7 +117,10 @@ class Quorum(msgspec.Struct, frozen=True):
 
     @property
     def scheme(self) -> Scheme:
-        return scheme_of(self.before.n, self.n, self.before.regions, self.regions, self.before.copied and self.copied)
+        before = self.before
+        pins = [0 if one.pinned_to is None else one.pinned_to + 1 for one in (before, self)]
+        spread = scheme_of(before.n, self.n, before.regions, self.regions, before.copied and self.copied)
+        return (pins[0] << _SHIFT | pins[1]) << _PINS_SHIFT | spread
 
     @property
     def overlaps(self) -> bool:

@@ -15,7 +15,7 @@ from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_LAST_WRITE_WINS, FLAG_REGISTER
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists, Replicas
-from quorate.dynamo.ring.schemes import TOGETHER, Quorum, Scheme
+from quorate.dynamo.ring.schemes import TOGETHER, Quorum, Scheme, placed_like
 from quorate.dynamo.ring.transition import StagedRing
 
 
@@ -213,8 +213,8 @@ class ClusterView:
 
     def _place(self, quorum: Quorum) -> list[Placement]:
         """Return the placement of every partition, for the buckets that have `quorum`."""
-        lists = PreferenceLists(self.ring)
-        found = [lists.of(partition, quorum.n) for partition in range(self.ring.partitions)]
+        lists, count = PreferenceLists(self.ring), self.ring.partitions
+        found = [lists.of(placed_like(quorum.pinned_to, partition, count), quorum.n) for partition in range(count)]
         return [Placement(self._self_number, one.replicas, one.replicas, one.fallbacks) for one in found]
 
     def _on_read_side(self, quorum: Quorum) -> Quorum:
@@ -274,5 +274,6 @@ class ClusterView:
 def fixed_view(self_number: int, ring: StagedRing, table: BucketTable) -> ClusterView:
     """Return the view of a cluster in one region whose ring and buckets never change."""
     view = ClusterView(self_number, ring)
-    view.set_buckets(table, {name: Quorum(one.n, one.r, one.w) for name, one in table.all_properties().items()})
+    quorums = {name: Quorum(one.n, one.r, one.w, pinned_to=one.pin) for name, one in table.all_properties().items()}
+    view.set_buckets(table, quorums)
     return view

@@ -1,8 +1,9 @@
 """Changes the properties of buckets, by a Paxos decision of the members.
 
-Most properties apply from the next ring version. A change of n, r or w needs a *plan*, a staged change that may copy
-data (`node.membership.plans`). The reply comes when all reachable members apply the change, or after `PATIENCE_MS` with
-the pending properties. Concurrent changes run in turn if there is time. Otherwise the second is refused.
+Most properties apply from the next ring version. A change of n, r, w or placement needs a *plan*, a staged change that
+may copy data (`node.membership.plans`). The reply comes when all reachable members apply the change, or after
+`PATIENCE_MS` with the pending properties. Concurrent changes run in turn if there is time. Otherwise the second is
+refused.
 
 A change of `conflicts` needs every member, and normally a plan (`node.buckets.conversion_rules`). While another plan
 runs, an empty bucket can still change. To enter or leave `conflicts=none` it needs a *switch*: one ring version makes
@@ -21,6 +22,7 @@ from typing import Any, Final
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
@@ -316,10 +318,12 @@ def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
 
 
 def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:
-    """Describe `quorum` by its n, r and w. Its regions are listed only if they differ from those of `other`."""
+    """Describe `quorum` by its n, r and w. Regions and placement are listed only if `other` has different ones."""
     found: dict[str, Any] = {"n": quorum.n, "r": quorum.r, "w": quorum.w}
     if quorum.regions != other.regions:
         found["regions"] = ",".join(name for place, name in enumerate(regions) if quorum.regions >> place & 1)
+    if quorum.pinned_to != other.pinned_to:
+        found["placement"] = "spread" if quorum.pinned_to is None else "together"
     return found
 
 
@@ -368,6 +372,8 @@ def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bo
 def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
     """The bucket table after `changes`. Raises `CallerError` if they are invalid for this cluster."""
     table = with_changes(present, bucket, changes)
+    if present.level == FEATURE_LEVEL_MIN and table.settings(bucket).placement is not None:
+        raise CallerError("placement needs feature level 10. Upgrade all nodes, then run `quorate level raise`")
     before, after = present.buckets.properties(bucket), table.properties(bucket)
     members = nodes_of_largest(present.ring.members)
     known = regions_of(present.ring)

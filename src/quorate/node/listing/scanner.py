@@ -152,7 +152,7 @@ class Scanner:
     def on_scan(self, member: int, message: Scan, age_ms: float) -> None:
         if not is_current(self._node.parts, member, message, age_ms, _empty_reply):
             return
-        scheme = max([view.scheme for view in self._view.listed(message.bucket)])
+        scheme = max(self._view.listed(message.bucket), key=lambda view: view.n_max).scheme
         if any(
             self._node.bootstrap.may_lack_keys(position.partition, scheme)
             or self.abstains(position.partition, message.bucket)

@@ -12,8 +12,8 @@ node, but not of that node and one that stays. Letting the old side decide alone
 the old side {1, 2, 3} would be missed by a read at {4, 1} of the new side {4, 1, 2}. The remedy is to abort the plan,
 which is possible throughout READ_OLD. In CONNECT, only the old side exists, and joining nodes are not even fallbacks.
 
-A *scheme* identifies the buckets with the same N and regions (`dynamo.ring.schemes`). A bucket's *first region* is the
-first in the ring's order that stores it. Regions that do not decide a `conflicts=none` bucket may keep *non-voting
+A *scheme* identifies the buckets with the same N, regions and pin (`dynamo.ring.schemes`). A bucket's *first region* is
+the first in the ring's order that stores it. Regions that do not decide a `conflicts=none` bucket may keep *non-voting
 copies* of it. These belong to no side: they store records and bootstrap, but are never read or counted.
 """
 
@@ -33,6 +33,8 @@ from quorate.dynamo.ring.schemes import (
     changes_nothing,
     counts_of,
     is_copied,
+    pins_of,
+    placed_like,
     regions_kept,
 )
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, Transition
@@ -129,10 +131,10 @@ class JointPlacements:
         made = self._made.get(scheme)
         if made is None:
             made = self._made[scheme] = [None] * self.ring.partitions
-        partition = self._first_alike[partition]
+        partition = self._first_alike[partition] if None in pins_of(scheme) else 0
         found = made[partition]
         if found is None:
-            found = made[partition] = self._make(partition, scheme)
+            found = made[partition] = self._make(self._placed_like(partition, scheme), scheme)
         return found
 
     @cached_property
@@ -142,6 +144,11 @@ class JointPlacements:
             return range(self.ring.partitions)
         before, after = (side.of(self._regions[0]).first_alike for side in (self._before, self._after))
         return first_equal(zip(before, after, strict=True))
+
+    def _placed_like(self, partition: int, scheme: Scheme) -> tuple[int, int]:
+        """Return the partitions whose preference lists apply to `partition`, before and after the plan."""
+        (before, after), count = pins_of(scheme), self.ring.partitions
+        return placed_like(before, partition, count), placed_like(after, partition, count)
 
     def _served(self, scheme: Scheme, region: str) -> tuple[Lists, Lists]:
         """Return the preference lists that serve the clients of `region`, before and after the plan."""
@@ -158,10 +165,11 @@ class JointPlacements:
         if found is None:
             found = self._pairs[scheme] = {}
             of_before, of_after = counts_of(scheme)
+            partitions = [self._placed_like(partition, scheme) for partition in range(self.ring.partitions)]
             for before_lists, after_lists in self._filled(scheme) if self.transition else []:
                 placed = Counter(
-                    (before_lists.replicas(partition, of_before), after_lists.replicas(partition, of_after))
-                    for partition in range(self.ring.partitions)
+                    (before_lists.replicas(old, of_before), after_lists.replicas(new, of_after))
+                    for old, new in partitions
                 )
                 for (before, after), count in placed.items():
                     pair = tuple(sorted(before)), tuple(sorted(after))
@@ -258,25 +266,27 @@ class JointPlacements:
     def copies(self, scheme: Scheme) -> tuple[Counter[int], Counter[int]]:
         """Count the partitions that each member stores, before and after the plan."""
         held: tuple[Counter[int], Counter[int]] = (Counter(), Counter())
-        sides = zip(held, (self._before, self._after), counts_of(scheme), regions_kept(scheme), strict=True)
-        for counter, lists, n, kept in sides:
+        both, count = (self._before, self._after), self.ring.partitions
+        sides = zip(held, both, counts_of(scheme), regions_kept(scheme), pins_of(scheme), strict=True)
+        for counter, lists, n, kept, pin in sides:
             for region in [*lists.keeping(n, kept), *(lists.copying(n, kept) if is_copied(scheme) else [])]:
-                for partition in range(self.ring.partitions):
-                    counter.update(lists.of(region).replicas(partition, n))
+                for partition in range(count):
+                    counter.update(lists.of(region).replicas(placed_like(pin, partition, count), n))
         return held
 
-    def _make(self, partition: int, scheme: Scheme) -> JointPlacement:
-        of_before, of_after = counts_of(scheme)
+    def _make(self, partitions: tuple[int, int], scheme: Scheme) -> JointPlacement:
+        """`partitions` comes from `_placed_like`."""
+        (old, new), (of_before, of_after) = partitions, counts_of(scheme)
         before_lists, after_lists = self._served(scheme, self._region)
-        read = before_lists.of(partition, of_before) if self.reads_before else after_lists.of(partition, of_after)
-        first = self._first_sides(partition, scheme)
+        read = before_lists.of(old, of_before) if self.reads_before else after_lists.of(new, of_after)
+        first = self._first_sides(partitions, scheme)
         if self.transition is None or self.connecting:
-            far, all_replicas = self._elsewhere(partition, scheme, read.replicas)
+            far, all_replicas = self._elsewhere(partitions, scheme, read.replicas)
             copies = self._near_copies(scheme, all_replicas, read.replicas)
             own = read.replicas
             return JointPlacement(own, (own,), own, read.fallbacks, far, all_replicas, copies=copies, first_sides=first)
-        before = before_lists.replicas(partition, of_before)
-        after = after_lists.replicas(partition, of_after)
+        before = before_lists.replicas(old, of_before)
+        after = after_lists.replicas(new, of_after)
         write_replicas = read.replicas
         sides: tuple[tuple[int, ...], ...] = (read.replicas,)
         if sorted(before) != sorted(after):
@@ -284,15 +294,15 @@ class JointPlacements:
             write_replicas = tuple(dict.fromkeys((*write_replicas, *before, *after)))
         last = [number for number in self._last_resort if number not in write_replicas and self._is_near(number)]
         fallbacks = [number for number in read.fallbacks if number not in write_replicas and number not in last]
-        far, all_replicas = self._elsewhere(partition, scheme, write_replicas)
+        far, all_replicas = self._elsewhere(partitions, scheme, write_replicas)
         given_up: list[tuple[int, ...]] = []
         if self._region == self._after.keeping(of_after, regions_kept(scheme)[1])[0]:
-            given_up = [self._before.of(one).replicas(partition, of_before) for one in self._giving_up(scheme)]
+            given_up = [self._before.of(one).replicas(old, of_before) for one in self._giving_up(scheme)]
             if 2 * sum(number in self.transition.stopped for number in before) > len(before):
-                given_up += [self._before.of(one).replicas(partition, of_before) for one in self._copying(scheme)[0]]
+                given_up += [self._before.of(one).replicas(old, of_before) for one in self._copying(scheme)[0]]
         copy_change = None
         if lists := self._copy_lists(scheme, self._region):
-            copy_change = lists[0].replicas(partition, of_before), lists[1].replicas(partition, of_after)
+            copy_change = lists[0].replicas(old, of_before), lists[1].replicas(new, of_after)
         return JointPlacement(
             read.replicas,
             sides,
@@ -306,15 +316,15 @@ class JointPlacements:
             first,
         )
 
-    def _first_sides(self, partition: int, scheme: Scheme) -> tuple[tuple[int, ...], ...]:
+    def _first_sides(self, partitions: tuple[int, int], scheme: Scheme) -> tuple[tuple[int, ...], ...]:
         kept = regions_kept(scheme)
         if len(self._regions) == 1 or kept[0] & kept[1] & TOGETHER:
             return ()
-        sides = list(zip((self._before, self._after), counts_of(scheme), kept, strict=True))
+        sides = list(zip((self._before, self._after), counts_of(scheme), kept, partitions, strict=True))
         sides = sides[:1] if self.connecting else sides if self.reads_before else sides[::-1]
-        if len({region for lists, n, bits in sides for region in lists.keeping(n, bits)}) == 1:
+        if len({region for lists, n, bits, _ in sides for region in lists.keeping(n, bits)}) == 1:
             return ()
-        found = [lists.serving(lists.keeping(n, bits)[0], n, bits).replicas(partition, n) for lists, n, bits in sides]
+        found = [lists.serving(lists.keeping(n, bits)[0], n, bits).replicas(at, n) for lists, n, bits, at in sides]
         return tuple(dict.fromkeys(found))
 
     def _near_copies(
@@ -329,7 +339,7 @@ class JointPlacements:
         return len(self._regions) == 1 or self.ring.member(number).region == self._region
 
     def _elsewhere(
-        self, partition: int, scheme: Scheme, write_replicas: tuple[int, ...]
+        self, partitions: tuple[int, int], scheme: Scheme, write_replicas: tuple[int, ...]
     ) -> tuple[tuple[tuple[int, ...], ...], tuple[int, ...]]:
         """Return a partition's replicas in other regions, grouped by region, and its replicas in all regions."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
@@ -343,9 +353,9 @@ class JointPlacements:
         for region in self._regions:
             found: list[int] = []
             if region in keeping_before:
-                found += self._before.of(region).replicas(partition, n_before)
+                found += self._before.of(region).replicas(partitions[0], n_before)
             if region in keeping_after:
-                found += self._after.of(region).replicas(partition, n_after)
+                found += self._after.of(region).replicas(partitions[1], n_after)
             all_replicas += found
             others = tuple(dict.fromkeys(number for number in found if number not in write_replicas))
             if others:

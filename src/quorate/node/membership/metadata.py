@@ -169,7 +169,7 @@ def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapp
         copied = len(regions) > 1 and not properties.regions
     if bits & TOGETHER:
         r = w = majority(sum(min(n, sizes[region]) for region in regions_keeping(sizes, regions, n, bits)))
-    return Quorum(n, r, w, regions=bits, copied=copied)
+    return Quorum(n, r, w, regions=bits, copied=copied, pinned_to=properties.pin)
 
 
 def read_ring(ring: Ring) -> Ring:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS, majority
-from quorate.dynamo.ring.schemes import Quorum, changes_nothing
+from quorate.dynamo.ring.schemes import Quorum, changes_nothing, pins_of
 from quorate.dynamo.ring.transition import Side, side_of
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.node.membership.joint import JointPlacement, JointPlacements
@@ -118,6 +118,8 @@ class NodeView(ClusterView):
 
     def _place(self, quorum: Quorum) -> list[Placement]:
         scheme, number = quorum.scheme, self._self_number
+        if None not in pins_of(scheme):
+            return [place(self.joint.of(0, scheme), number, self.region_of)] * self.ring.partitions
         return [place(self.joint.of(p, scheme), number, self.region_of) for p in range(self.ring.partitions)]
 
     def _on_read_side(self, quorum: Quorum) -> Quorum:

@@ -141,12 +141,12 @@ def remove_trees(engine: Engine) -> None:
 
 
 def _key(scheme: Scheme, partition: int) -> bytes:
-    return PREFIX + scheme.to_bytes(4, "big") + partition.to_bytes(2, "big")
+    # Only the schemes of `placement=together` need more than the four bytes that Quorate 0.10 reads.
+    return PREFIX + scheme.to_bytes(6 if scheme >> 32 else 4, "big") + partition.to_bytes(2, "big")
 
 
 def _split_key(key: bytes) -> tuple[Scheme, int]:
-    place = len(PREFIX)
-    return int.from_bytes(key[place : place + 4], "big"), int.from_bytes(key[place + 4 :], "big")
+    return int.from_bytes(key[len(PREFIX) : -2], "big"), int.from_bytes(key[-2:], "big")
 
 
 def _to_bytes(leaves: array[int]) -> bytes:

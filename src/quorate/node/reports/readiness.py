@@ -61,14 +61,14 @@ class Readiness:
 
     def _is_cut_off(self) -> bool:
         """True if, in every partition that this node coordinates, too few replicas are connected for a read with the
-        default r."""
+        default r. With `placement=together`, the one set of replicas counts even if this node is none of them."""
         if not self._peers.disconnected:
             return False
         bucket, connected = self._view.bucket(DEFAULTS), self._peers.connected
         cut_off = False
         for placement in bucket.placements:
-            if placement.coordinates:
-                if 1 + sum(map(connected, placement.other_read_replicas)) >= bucket.r:
+            if placement.coordinates or bucket.properties.placement:
+                if placement.coordinates + sum(map(connected, placement.other_read_replicas)) >= bucket.r:
                     return False
                 cut_off = True
         return cut_off

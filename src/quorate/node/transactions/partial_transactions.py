@@ -128,7 +128,7 @@ def some_listed(names: Sequence[bytes]) -> str:
 def moves_any(
     before: BucketTable, after: BucketTable, table: BucketEpochs, names: Collection[bytes] | None, version: int
 ) -> bool:
-    """True if a `conflicts=none` bucket changes its n, regions or `conflicts`, and has keys from ring `version` or
+    """True if a `conflicts=none` bucket changes its replicas or `conflicts`, and has keys from ring `version` or
     earlier.
 
     New replicas would then serve those keys, although they may hold half a transaction. Only the buckets in `names` are
@@ -136,7 +136,7 @@ def moves_any(
     """
     for name in {DEFAULTS, *before.buckets, *after.buckets, *table.buckets} if names is None else names:
         old, new = before.properties(name), after.properties(name)
-        moves = (old.conflicts, old.n, old.regions) != (new.conflicts, new.n, new.regions)
+        moves = (old.conflicts, old.n, old.regions, old.pin) != (new.conflicts, new.n, new.regions, new.pin)
         if moves and old.serialised and min(table.entry(name).kept()) <= version:
             return True
     return False

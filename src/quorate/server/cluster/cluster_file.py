@@ -29,7 +29,7 @@ from quorate.base.members import Member
 from quorate.compat.format_1.ring import converted_ring, founding_ring
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.compat.rings import first_ring, migrated_ring
-from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Conflicts, copies_for
+from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Conflicts, PlacementMode, copies_for
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import staged
 from quorate.node.membership.create import create_ring
@@ -80,6 +80,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
     """The feature level of `ring`. Programs that do not support it refuse the file."""
     conflicts: Conflicts | msgspec.UnsetType = msgspec.UNSET
     """The default kind of bucket in the ring of a new cluster. Later rings carry it in `decided`."""
+    placement: PlacementMode | msgspec.UnsetType = msgspec.UNSET
+    """The default placement in the ring of a new cluster. It needs feature level 10."""
 
     @property
     def cluster_id(self) -> str:
@@ -107,7 +109,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
 
     def first_metadata(self) -> ClusterMetadata:
         """The metadata of a new cluster, without its level."""
-        buckets = BucketTable(copies_for(hosts_of(self.ring.members)), BucketSettings(conflicts=self.conflicts or None))
+        defaults = BucketSettings(conflicts=self.conflicts or None, placement=self.placement or None)
+        buckets = BucketTable(copies_for(hosts_of(self.ring.members)), defaults)
         return ClusterMetadata(staged(self.ring), buckets, secrets=[ClusterSecret(self.secret, self.membership_key)])
 
     def member_named(self, name: str) -> Member:
@@ -158,6 +161,7 @@ def found_cluster(
     secret: str = "",
     grace_s: int = 0,
     conflicts: Conflicts | Literal[""] = "",
+    placement: PlacementMode | Literal[""] = "",
 ) -> ClusterFile:
     """Return the file of a new cluster of `members`. Arguments that are 0 or empty get defaults, or a random secret.
 
@@ -177,6 +181,7 @@ def found_cluster(
         membership_key=secrets.token_hex(SECRET_BYTES),
         feature_level=FEATURE_LEVEL_MAX,
         conflicts=conflicts or msgspec.UNSET,
+        placement=placement or msgspec.UNSET,
     )
 
 
@@ -241,5 +246,5 @@ def _migrated(path: Path, old: ClusterFile, secret: str) -> ClusterFile:
         cluster = joined_cluster(old.password, old.engine, value, old.grace_s)
     except (ValueError, RecursionError, PeerError, CallerError) as error:
         raise StartupError(f"the ring in the cluster file {path} cannot be used: {error}") from None
-    kept = {name: getattr(old, name) for name in ("addresses", "copy_of", "new", "conflicts")}
+    kept = {name: getattr(old, name) for name in ("addresses", "copy_of", "new", "conflicts", "placement")}
     return msgspec.structs.replace(cluster, **kept)

@@ -201,7 +201,7 @@ class MixedSimulation:
             changes["strict"] = "true"
         if bucket.regions:
             changes["regions"] = ",".join(bucket.regions)
-        self._operator.set_bucket(bucket.name, **changes)
+        self._operator.set_bucket(bucket.name, **changes, **self.cluster.placement_of(bucket.name))
         self._settle()
 
     def _round(self, number: int) -> None:

@@ -42,6 +42,9 @@ class TransactionSimulation(Phases[Load]):
         for number in self.cluster.machines:
             self.cluster.start(number)
         self.wait(self._is_steady, "the cluster does not come up")
+        if defaults := self.cluster.placement_of(""):
+            self._operator.set_bucket("", **defaults)
+            self._await_orders()
         self._create_buckets("")
         for game in self.load.games:
             if not self._converse(game.opening()):
@@ -51,7 +54,7 @@ class TransactionSimulation(Phases[Load]):
 
     def _create_buckets(self, suffix: str) -> None:
         for bucket in BUCKETS:
-            self._operator.set_bucket(bucket + suffix, conflicts="none")
+            self._operator.set_bucket(bucket + suffix, conflicts="none", **self.cluster.placement_of(bucket))
             self._await_orders()
 
     def _schedule(self) -> None:

@@ -29,7 +29,7 @@ from quorate.base.keyspace import check_tag
 from quorate.data import paged_reads
 from quorate.data.tables import protection
 from quorate.data.typed.typed_values import siblings_of
-from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, FOLLOW, BucketProperties
+from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.node.store import KeysPage, KeysRequest
 from quorate.node.versions.context_tokens import encode_context
@@ -146,8 +146,7 @@ def _now_and_after(call: Call, bucket: bytes) -> tuple[BucketProperties, QuorumD
     now, after = call.store.bucket_properties(bucket), call.store.bucket_properties(bucket, after=True)
     if now == after:
         return now, msgspec.UNSET
-    regions = msgspec.UNSET if now.regions == after.regions else after.regions or ALL_REGIONS
-    return now, QuorumDocument(after.n, after.r, after.w, regions)
+    return now, msgspec.convert(now.becoming(after)["becomes"], QuorumDocument)
 
 
 def _text(value: object) -> str:

@@ -199,7 +199,8 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
     after = claim_regions(side_of(steady), survivors, ring.partitions, counts[-1])
     stopped = sorted(member.number for member in steady.members if member.number in given_up)
     joint = forced(steady, _plan_id(ring, "force", after, stopped), after, stopped)
-    return joint, _warnings(JointPlacements(joint), joint, counts, stopped)
+    schemes = sorted({quorum.n if quorum.pinned_to is None else quorum.scheme for quorum in quorums})
+    return joint, _warnings(JointPlacements(joint), joint, schemes, stopped)
 
 
 def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:

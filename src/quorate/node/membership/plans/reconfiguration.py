@@ -19,7 +19,7 @@ from quorate.base.failure import Failure
 from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
-from quorate.dynamo.ring.schemes import Quorum, scheme_of
+from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, side_of
 from quorate.net.waits import run
 from quorate.node.context import NodeContext
@@ -355,7 +355,7 @@ class Reconfiguration:
         defaults = view.bucket(DEFAULTS)
         stored = sum(placement.stores for placement in defaults.placements)
         n_after = buckets.properties(DEFAULTS).n
-        scheme = scheme_of(defaults.n, n_after)
+        scheme = next(iter(plan.copied), 0)  # The first scheme is that of the defaults.
         at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
         regional = consequences(view.metadata, plan.after, buckets) if before.keys() != after.keys() else []
         return {

@@ -172,7 +172,7 @@ def _planned(present: ClusterMetadata, buckets: BucketTable, former: BucketTable
     """Return the first stage of a plan that changes only buckets. Raises `CallerError` if another plan is under way."""
     ring = present.ring
     if ring.transition is not None:
-        raise _under_way(ring.transition.plan, "" if former.converts is msgspec.UNSET else "conflicts, ")
+        raise _under_way(ring.transition.plan, "placement, " if former.converts is msgspec.UNSET else "conflicts, ")
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, buckets])
     plan = hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
     begun = begin(ring, plan, side_of(ring), [])

@@ -77,7 +77,7 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
         return
     defaults = connection.store.bucket_properties(DEFAULTS)
     told = {**msgspec.structs.asdict(ring), "default_n": defaults.n}
-    if ring.further:
+    if ring.further or defaults.placement:
         told["defaults"] = defaults
     connection.reply(replies.json(told))
 
