@@ -13,7 +13,7 @@ unsynced write); requesting the next fsync only after the last has ended (an eig
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from quorate.base.errors import StorageError
@@ -56,6 +56,8 @@ class CommitQueue:
         """The sequence number of the batch that is currently being filled."""
         self.derive: Callable[[list[tuple[bytes, bytes | None]]], list[WriteOperation]] | None = None
         """A hook that returns the secondary index rows to add to a batch of writes. None if no bucket has an index."""
+        self.on_writing: Callable[[Iterable[bytes]], None] | None = None
+        """A hook that gets the data keys of each batch."""
 
     def get(self, key: bytes) -> bytes | None:
         """The stored bytes of a data key, including queued writes. Raises `StorageError`."""
@@ -148,6 +150,8 @@ class CommitQueue:
         synced_waiters, self._synced_waiters = self._synced_waiters, []
         if self._queued or self._hints or self._meta or (self.failed and (waiters or synced_waiters)):
             derived = None if self.derive is None else self.derive(list(self._queued.items()))
+            if self.on_writing is not None:
+                self.on_writing(self._queued)
             batch: list[WriteOperation] = [(_DATA, key, stored) for key, stored in self._queued.items()]
             if derived:
                 batch += derived

@@ -12,7 +12,8 @@ If the prefix contains a hash tag such as `{tag}`, all keys are in one partition
 order, in either direction, with values. Values come from this node's own records where the replicas agree.
 
 In a `conflicts=none` bucket, Paxos has decided a record if a majority lists it with the same digest. Replicas also list
-deleted keys there, because an undecided delete may hide a decided value.
+deleted keys there, because an undecided delete may hide a decided value. For all but the latest deletes, one
+digest stands for all of them (`dead_runs`).
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from __future__ import annotations
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
@@ -64,6 +66,10 @@ from quorate.node.store import OTHER_SEGMENT, KeysPage, KeysRequest
 from quorate.node.users.users import covers
 from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.record_cache import Stored
+
+SETTLED_MS: Final = 500
+"""A delete of this age has normally reached all replicas."""
+_LEAVING_OUT_LEVEL: Final = 10
 
 KeysReply = Callable[[KeysPage | Failure], None]
 Place = tuple[int, bytes]
@@ -124,6 +130,9 @@ class Listing:
         self._asked: dict[int, list[int]] = {}
         self._silent: dict[int, bool] = {}
         """The members that have failed to answer. They are not asked again for this page."""
+        self._leaves_out = node.view.level >= _LEAVING_OUT_LEVEL and not request.deleted
+        self._differed_at: bytes | None = None
+        """The last key that all replicas had reached when they last left out different records."""
 
     def start(self) -> None:
         try:
@@ -241,6 +250,7 @@ class Listing:
             return
         gather = GatherOperation(node.peers, remaining_ms, self._merge)
         questions: dict[int, PeerMessage] = {}
+        now_ms = node.ports.clock.wall_ms()
         for member, wanted in positions.items():
             message = Scan(
                 gather.id,
@@ -250,8 +260,9 @@ class Listing:
                 self._request.prefix,
                 wanted,
                 self._limit - len(self._found) + 1,
-                node.ports.clock.wall_ms(),
+                now_ms,
                 self._request.reverse,
+                max(0, now_ms - SETTLED_MS) if self._leaves_out else 0,
             )
             if member == node.ports.number:
                 try:
@@ -319,12 +330,29 @@ class Listing:
             if len(whole) < len(asked):
                 break
             merged, end = merge_partition(whole, self._request.reverse)
+            if any(scanned.left_out != whole[0].left_out for scanned in whole):
+                if reached is not None:
+                    break
+                self._ask_again(end)
+                return
             candidates += self._candidates(partition, merged)
             reached = (partition + 1, b"") if end is None else self._after(partition, end)
             if end is not None or len(candidates) > room:
                 break
         assert reached is not None, "every replica lists at least the first partition that it was asked for"
         self._decide(candidates, reached)
+
+    def _ask_again(self, end: bytes | None) -> None:
+        """Repeat a request whose replicas have left out different records.
+
+        One of them may merely know fewer runs, and then gets further each time. Otherwise they must list every key.
+        """
+        self._leaves_out = end is not None and end != self._differed_at and not self._is_late()
+        self._differed_at = end
+        self._node.ports.scheduler.call_soon(self._next_window)
+
+    def _is_late(self) -> bool:
+        return self._node.ports.clock.monotonic_ms() - self._started_ms >= LIST_PAGE_MS
 
     def _candidates(self, partition: int, merged: list[ScannedKey]) -> list[Candidate]:
         """The keys of `merged` that may be live."""
@@ -439,8 +467,7 @@ class Listing:
         self._partition, self._next_key = reached
         node = self._node
         full = len(self._found) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
-        late = node.ports.clock.monotonic_ms() - self._started_ms >= LIST_PAGE_MS
-        if self._partition > self._last_partition or full or late or not self._count_bytes():
+        if self._partition > self._last_partition or full or self._is_late() or not self._count_bytes():
             self._answer(self._page())
         else:
             node.ports.scheduler.call_soon(self._next_window)

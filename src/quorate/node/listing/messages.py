@@ -55,6 +55,8 @@ class ScannedPartition(msgspec.Struct, array_like=True, frozen=True, gc=False):
     partition: Partition
     keys: Annotated[list[ScannedKey], Meta(max_length=SCAN_KEYS_MAX)]
     complete: bool
+    left_out: Hash = 0
+    """The XOR of the digests of the dead `conflicts=none` records that are not listed (`dead_runs`)."""
 
 
 class ScanReply(PeerReply, frozen=True, tag=9):
@@ -80,6 +82,8 @@ class Scan(PeerRequest, frozen=True, tag=8):
     own."""
     reverse: bool = False
     """True to list the keys in descending order."""
+    horizon_ms: Count = 0
+    """Leave out the records that were already dead at this Unix time. With 0, none are left out."""
 
     replies = (ScanReply,)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
@@ -18,15 +20,18 @@ from quorate.base.limits import LISTED_BYTES_MAX, LISTED_RECORDS_MAX
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.replica import is_current
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.versions.record import decode_record
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import Record, decode_record
 from quorate.net.messages import Status
 from quorate.node.buckets.bucket_ranges import live_records
 from quorate.node.consensus.registers import is_being_written
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import lives
+from quorate.node.listing.dead_runs import Crossing, DeadRuns
 from quorate.node.listing.messages import UNKNOWN_DIGEST, Scan, ScannedKey, ScannedPartition, ScanPosition, ScanReply
 from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.versions.algebra import resolve_last_write_wins
+from quorate.node.versions.contexts import context_of
 from quorate.storage.envelope import unpack
 
 
@@ -46,6 +51,19 @@ def _empty_reply(number: int, status: int) -> ScanReply:
     return ScanReply(number, status, [])
 
 
+def _name(listed: bytes, stored_key: bytes) -> bytes:
+    """The key as it appears in a listing of the bucket `listed`."""
+    return stored_key[2:] if listed == ALL_BUCKETS else split_storage_key(stored_key)[2]
+
+
+def _dead_ms(record: Record, horizon_ms: int) -> int:
+    """A Unix time from which `record` is dead and unchanged, or 0 if it was not yet so at `horizon_ms`."""
+    written_ms = context_of(record).time >> LOGICAL_BITS
+    if written_ms > horizon_ms or lives(record, horizon_ms):
+        return 0
+    return horizon_ms if lives(record, written_ms) else written_ms
+
+
 class Scanner:
     """Lists the keys of this node's partitions, for itself and for peers."""
 
@@ -55,6 +73,8 @@ class Scanner:
         self._storage = node.storage
         self._partitions = node.view.ring.partitions
         self._send = node.ports.transport.send
+        self._dead = DeadRuns(node.storage.commits)
+        self._dead_version = 0
 
     def scan(self, message: Scan) -> list[ScannedPartition]:
         """List the requested live keys, partition by partition, until the limit or the scan's budget is reached.
@@ -63,80 +83,86 @@ class Scanner:
         buckets are listed too, because a majority may not have accepted the delete. Raises `StorageError`.
         """
         self._storage.commits.flush()
+        if self._dead_version != self._view.version:  # A bucket's properties decide which of its records are dead.
+            self._dead.clear()
+            self._dead_version = self._view.version
         now_ms = message.now_ms or self._node.ports.clock.wall_ms()
         found: list[ScannedPartition] = []
         budget = _ScanBudget(message.limit)
         for position in message.positions:
             if budget.spent():
                 break
-            keys, complete = self._scan_partition(message, position, budget, now_ms)
-            found.append(ScannedPartition(position.partition, keys, complete))
+            found.append(self._scan_partition(message, position, budget, now_ms))
         return found
 
     def _scan_partition(
         self, message: Scan, position: ScanPosition, budget: _ScanBudget, now_ms: int
-    ) -> tuple[list[ScannedKey], bool]:
-        bucket = message.bucket
-        begin = listed_key(position.partition, bucket, message.prefix)
+    ) -> ScannedPartition:
+        view, bucket, partition = self._view, message.bucket, position.partition
+        begin = listed_key(partition, bucket, message.prefix)
         end = prefix_end(begin)
-        begin = max(begin, listed_key(position.partition, bucket, position.begin))
+        begin = max(begin, listed_key(partition, bucket, position.begin))
         if position.end:
-            end = min(end, listed_key(position.partition, bucket, position.end))
+            end = min(end, listed_key(partition, bucket, position.end))
         keys: list[ScannedKey] = []
         dead: ScannedKey | None = None
-        mixed = bucket == ALL_BUCKETS and self._view.has_bucket_epochs
-        records = self._node.ports.engine.scan(Space.DATA, begin, end, message.reverse)
-        if mixed:
-            records = live_records(self._node.ports.engine, self._view.bucket_epochs, begin, end, message.reverse)
-        for stored_key, stored in records:
+        mixed = bucket == ALL_BUCKETS and view.has_bucket_epochs
+        engine = self._node.ports.engine
+        scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(engine.scan, Space.DATA)
+        crossing = Crossing(self._dead, begin, end, message.reverse, message.horizon_ms)
+        for stored_key, stored in crossing.records(scan):
             if budget.spent():
-                if dead is not None:
-                    keys.append(dead)
-                return keys, False
+                return ScannedPartition(partition, keys if dead is None else [*keys, dead], False, crossing.digest)
             budget.records -= 1
             budget.size_bytes -= len(stored)
             if not is_storage_key(stored_key, self._partitions):
                 continue  # Skip a malformed key stored by an earlier release: peers would refuse a reply with it.
-            found = self._look_at(bucket, stored_key, stored, now_ms)
-            is_register = self._view.has_registers and self._view.bucket_of(stored_key).serialised
-            if mixed and not self._view.bucket_epochs.is_live(bucket_of_storage_key(stored_key)):
+            found, record = self._look_at(bucket, stored_key, stored, now_ms)
+            is_register = view.has_registers and view.bucket_of(stored_key).serialised
+            if mixed and not view.bucket_epochs.is_live(bucket_of_storage_key(stored_key)):
                 dead = ScannedKey(found.key, found.digest, False)
                 continue
+            dead_ms = 0 if record is None or found.live else _dead_ms(record, message.horizon_ms)
             if is_register and not self._is_vote(stored_key):
                 found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
+            elif dead_ms and not (is_register and view.bucket_of(stored_key).placements[partition].sides):
+                # Registers of a moving partition stay in the list: only a get asks both majorities.
+                last = crossing.leave_out(stored_key, found.digest if is_register else 0, dead_ms)
+                dead = found if last == stored_key else ScannedKey(_name(bucket, last), UNKNOWN_DIGEST, False)
+                continue
             dead = None if found.live or is_register else found
             if dead is None:
                 keys.append(found)
                 budget.keys -= found.live
-        return keys, True
+        return ScannedPartition(partition, keys, True, crossing.digest)
 
     def _is_vote(self, key: bytes) -> bool:
         """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
         return key not in self._storage.registers.syncing and not self._storage.registers.doubts(key)
 
-    def _look_at(self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int) -> ScannedKey:
-        """Return the record's entry for the list. A damaged record gets `UNKNOWN_DIGEST`, so the coordinator reads the
-        key."""
-        _, bucket, key = split_storage_key(stored_key)
-        if listed == ALL_BUCKETS:
-            key = stored_key[2:]
+    def _look_at(
+        self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int
+    ) -> tuple[ScannedKey, Record | None]:
+        """Return the record's entry for the list, and the record. One that is damaged or undecided gets
+        `UNKNOWN_DIGEST` and None, so the coordinator reads the key."""
+        bucket, key = bucket_of_storage_key(stored_key), _name(listed, stored_key)
         try:
             digest, _, body = unpack(stored_key, stored)
             if is_being_written(body):
-                return ScannedKey(key, UNKNOWN_DIGEST, True)
+                return ScannedKey(key, UNKNOWN_DIGEST, True), None
             record = decode_record(body)
             if attempts_in_doubt(record):
-                return ScannedKey(key, UNKNOWN_DIGEST, True)
+                return ScannedKey(key, UNKNOWN_DIGEST, True), None
             if self._view.bucket(bucket).last_write_wins:
                 # Resolve the siblings as a get would. They may date from before the bucket became last-write-wins.
                 record = resolve_last_write_wins(record)
-            return ScannedKey(key, digest, lives(record, now_ms))
+            return ScannedKey(key, digest, lives(record, now_ms)), record
         except DamagedRecord:
             self._storage.records.on_damaged(stored_key)
-            return ScannedKey(key, UNKNOWN_DIGEST, True)
+            return ScannedKey(key, UNKNOWN_DIGEST, True), None
         except msgspec.DecodeError:
             # The checksum is right, so the record was already invalid when stored. `node.tombstones.sweep` reports it.
-            return ScannedKey(key, UNKNOWN_DIGEST, False)
+            return ScannedKey(key, UNKNOWN_DIGEST, False), None
 
     def abstains(self, partition: int, bucket: bytes) -> bool:
         """True if this node must not list `bucket` in `partition`, because it may have lost `conflicts=none` writes

@@ -1,0 +1,140 @@
+"""Lets a scan jump over deleted keys, such as those at the head of a queue.
+
+Tombstones are kept for a day. So a replica remembers each *run* of dead records that a scan has crossed, until a key
+in its range is written. The runs live only in memory.
+
+In a `conflicts=none` bucket, a delete counts only if a majority has it. A replica therefore reports the XOR of the
+digests that it has left out, and the coordinator compares those (`listing`).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from quorate.base.limits import MIB
+from quorate.storage.commit_queue import CommitQueue
+
+RUN_RECORDS: Final = 128
+"""The most records in one run. A write into a run makes the next scan read that many again."""
+KEPT_BYTES_MAX: Final = 8 * MIB
+_RUN_BYTES: Final = 300
+"""Estimated memory of a run, in addition to the length of its keys."""
+_low: Final = attrgetter("low")
+
+
+class Run(NamedTuple):
+    """All records from the storage key `low` to `high` are dead. Neighbouring runs share a record."""
+
+    low: bytes
+    high: bytes
+    digest_up: int
+    """The XOR of the digests of all records but `low`."""
+    digest_down: int
+    """The XOR of the digests of all records but `high`."""
+    dead_ms: int
+    """The Unix time since which all of them are dead."""
+
+
+class DeadRuns:
+    """This node's runs, sorted by key. They do not overlap."""
+
+    def __init__(self, commits: CommitQueue) -> None:
+        self._commits = commits
+        self.runs: list[Run] = []
+        self._bytes = 0
+
+    def add(self, run: Run) -> None:
+        if self._bytes >= KEPT_BYTES_MAX:
+            self.clear()
+        self._commits.on_writing = self._forget
+        runs = self.runs
+        at = bisect_right(runs, run.low, key=_low)
+        if (not at or runs[at - 1].high <= run.low) and (at == len(runs) or run.high <= runs[at].low):
+            runs.insert(at, run)
+            self._bytes += _RUN_BYTES + len(run.low) + len(run.high)
+
+    def clear(self) -> None:
+        self.runs, self._bytes, self._commits.on_writing = [], 0, None
+
+    def _forget(self, written: Iterable[bytes]) -> None:
+        for key in written:
+            at = bisect_right(self.runs, key, key=_low)
+            while at and key <= self.runs[at - 1].high:
+                at -= 1
+                run = self.runs.pop(at)
+                self._bytes -= _RUN_BYTES + len(run.low) + len(run.high)
+
+
+class Crossing:
+    """One scan of the storage keys from `begin` to `end`, which leaves out records that were dead at `horizon_ms`."""
+
+    def __init__(self, known: DeadRuns, begin: bytes, end: bytes, reverse: bool, horizon_ms: int) -> None:
+        self._known = known
+        self._begin, self._end = begin, end
+        self._reverse = reverse
+        self._horizon_ms = horizon_ms
+        self.digest = 0
+        """The XOR of the digests of the records left out."""
+        self._reached = b""
+        """The last key that was left out."""
+        self._first = b""
+        """The first key of the run that is being collected, or empty if the previous record was not left out."""
+        self._crossed = 0
+        """The XOR of the digests of that run's other records."""
+        self._first_digest = self._count = self._dead_ms = 0
+
+    def records(
+        self, scan: Callable[[bytes, bytes, bool], Iterator[tuple[bytes, bytes]]]
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the records that `scan(begin, end, reverse)` finds, except those that `leave_out` has jumped over."""
+        begin, end = self._begin, self._end
+        while begin < end:
+            for key, stored in scan(begin, end, self._reverse):
+                self._reached = b""
+                yield key, stored
+                if not self._reached:
+                    self._first = b""
+                elif self._reached != key:
+                    begin, end = (begin, self._reached) if self._reverse else (self._reached + b"\x00", end)
+                    break
+            else:
+                return
+
+    def leave_out(self, key: bytes, digest: int, dead_ms: int) -> bytes:
+        """Leave out the current record, and the known runs that follow it. Returns the last key left out."""
+        self.digest ^= digest
+        run = self._run_from(key)
+        if self._first:
+            self._count, self._dead_ms = self._count + 1, max(self._dead_ms, dead_ms)
+            self._crossed ^= digest
+            if run is not None or self._count == RUN_RECORDS:
+                self._known.add(self._collected(key, digest))
+                self._first = b""
+        while run is not None:
+            self.digest ^= run.digest_down if self._reverse else run.digest_up
+            key, dead_ms = run.low if self._reverse else run.high, run.dead_ms
+            digest ^= run.digest_up ^ run.digest_down
+            run = self._run_from(key)
+        if not self._first:
+            self._first, self._first_digest, self._crossed, self._count, self._dead_ms = key, digest, 0, 0, dead_ms
+        self._reached = key
+        return key
+
+    def _collected(self, last: bytes, last_digest: int) -> Run:
+        back = self._crossed ^ self._first_digest ^ last_digest
+        if self._reverse:
+            return Run(last, self._first, back, self._crossed, self._dead_ms)
+        return Run(self._first, last, self._crossed, back, self._dead_ms)
+
+    def _run_from(self, key: bytes) -> Run | None:
+        """The run that begins at `key` in the scan's direction, if the scan may leave out all of it."""
+        runs = self._known.runs
+        at = bisect_left(runs, key, key=_low) - self._reverse
+        if not 0 <= at < len(runs):
+            return None
+        run = runs[at]
+        is_inside = self._begin <= run.low and run.high < self._end and run.dead_ms <= self._horizon_ms
+        return run if is_inside and key == (run.high if self._reverse else run.low) else None
