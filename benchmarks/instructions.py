@@ -1,6 +1,6 @@
 """Count the instructions that three nodes execute for one request, here and in a release.
 
-    python benchmarks/instructions.py [--last | --release PATH] [--requests 256] [--keep FOLDER]
+    python benchmarks/instructions.py [--last | --release PATH] [--requests 256] [--only put,SET] [--keep FOLDER]
 
 Exits with 1 if put, get, HSET or the conditional put needs over 3% more instructions here. The release is 273ee895
 (0.10.0), because small losses add up over several releases. `--last` takes the last release instead. It comes from the
@@ -100,6 +100,7 @@ def main() -> int:
     other.add_argument("--last", action="store_true", help=f"compare with the last release instead of {BASELINE}")
     other.add_argument("--release", type=Path, help="compare with this compiled checkout, which has its .venv")
     parser.add_argument("--requests", type=int, default=256, help="of each kind")
+    parser.add_argument("--only", help="kinds of requests, separated by commas")
     parser.add_argument("--keep", type=Path, help="a new folder for the profiles and logs")
     options = parser.parse_args()
     if not shutil.which("valgrind"):
@@ -109,13 +110,14 @@ def main() -> int:
     for python in pythons.values():
         check_compiled(python)
     rounds = max(1, options.requests // KEYS)
+    cases = {name: case for name, case in CASES.items() if not options.only or name in options.only.split(",")}
     with tempfile.TemporaryDirectory(prefix="quorate-instructions-") as temporary:
         folder = options.keep or Path(temporary)
-        release, here = [measure(python, folder / side, rounds) for side, python in pythons.items()]
+        release, here = [measure(python, folder / side, cases, rounds) for side, python in pythons.items()]
     say(f"{'instructions':20} {'release':>10} {'here':>10}  ratio")
-    for name in CASES:
+    for name in cases:
         say(f"{name:20} {release[name]:10,.0f} {here[name]:10,.0f}  {here[name] / release[name]:.3f}")
-    grown = [name for name in CASES if name.removesuffix(APART) in GUARDED and here[name] > GROWTH_MAX * release[name]]
+    grown = [name for name in cases if name.removesuffix(APART) in GUARDED and here[name] > GROWTH_MAX * release[name]]
     if grown:
         say(f"Grown by more than {GROWTH_MAX - 1:.0%}: {', '.join(grown)}")
     return int(bool(grown))
@@ -141,7 +143,7 @@ def check_compiled(python: str) -> None:
         raise SystemExit(f"{python} does not run the compiled modules: run `make compile` in its checkout")
 
 
-def measure(python: str, folder: Path, rounds: int) -> dict[str, float]:
+def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> dict[str, float]:
     """Instructions of all nodes for one request of each case."""
     quorate = [python, "-m", "quorate.cli.main"]
     port = free_base_port()
@@ -160,10 +162,10 @@ def measure(python: str, folder: Path, rounds: int) -> dict[str, float]:
         time.sleep(2)  # One tick under load would make a node time only some of its requests from then on.
         python.exchange([("KV.CLUSTER", "UNORDERED")])
         apart.exchange([("KV.CLUSTER", "UNORDERED")] * DEPTH)
-        clients = {name: redis if name[0].isupper() else apart if name.endswith(APART) else python for name in CASES}
-        replies = {name: clients[name].run(case, [None] * KEYS, 2, nodes) for name, case in CASES.items()}
+        clients = {name: redis if name[0].isupper() else apart if name.endswith(APART) else python for name in cases}
+        replies = {name: clients[name].run(case, [None] * KEYS, 2, nodes) for name, case in cases.items()}
         tell(nodes, "instrumentation", "on")
-        for number, (name, case) in enumerate(CASES.items(), 1):
+        for number, (name, case) in enumerate(cases.items(), 1):
             tell(nodes, "zero")
             clients[name].run(case, replies[name], rounds, nodes)
             tell(nodes, "dump")
@@ -189,16 +191,25 @@ def set_clocks(folder: Path, rate: float) -> None:
 
 
 def under_callgrind(quorate: list[str], folder: Path, name: str) -> list[str]:
+    options = [f"--name={name}", f"--data={folder / 'data' / name}", f"--cluster={folder / 'data/cluster.json'}"]
+    return [*slow_clock(folder), *callgrind(folder, name), *quorate, "start", *options, "--attached"]
+
+
+def slow_clock(folder: Path) -> list[str]:
+    """The start of a command line whose program follows `set_clocks`."""
     library = next(Path("/usr/lib").glob("**/faketime/libfaketimeMT.so.1"), None)
     if library is None:
         raise SystemExit("libfaketime is missing")
     return [
         "env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={folder / 'clock'}", "FAKETIME_XRESET=1",
         "FAKETIME_CACHE_DURATION=1", "PYTHONHASHSEED=0",
+    ]  # fmt: skip
+
+
+def callgrind(folder: Path, name: str) -> list[str]:
+    return [
         "valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--toggle-collect=clock_gettime",
         "--collect-atstart=yes", f"--callgrind-out-file={folder / name}.profile",
-        *quorate, "start", f"--name={name}", f"--data={folder / 'data' / name}",
-        f"--cluster={folder / 'data/cluster.json'}", "--attached",
     ]  # fmt: skip
 
 
@@ -252,6 +263,16 @@ def signal_and_wait(node: subprocess.Popen[bytes], number: int, state: str) -> N
         time.sleep(0.005)
 
 
+@contextmanager
+def stopped(nodes: Sequence[subprocess.Popen[bytes]]) -> Iterator[None]:
+    """Stop the nodes, so that they run only in `take_turns`."""
+    for node in nodes:
+        signal_and_wait(node, signal.SIGSTOP, "T")
+    yield
+    for node in nodes:
+        signal_and_wait(node, signal.SIGCONT, "S")
+
+
 def take_turns(nodes: Sequence[subprocess.Popen[bytes]]) -> None:
     """Let each of the stopped nodes run until it is idle."""
     for node in nodes:
@@ -268,28 +289,31 @@ class Client:
     def wait_connected(self) -> None:
         for _ in range(WAIT_S):
             members = json.loads(self.exchange([("KV.STATUS",)])[0])["members"]
-            if all(len(member["report"].get("connected_to", [])) == len(NODES) - 1 for member in members):
+            if all(len(member["report"].get("connected_to", [])) == len(members) - 1 for member in members):
                 return
             time.sleep(1)
         raise SystemExit("the nodes did not connect")
 
     def run(self, case: Case, replies: list[Any], rounds: int, nodes: list[subprocess.Popen[bytes]]) -> list[Any]:
         """Send the request for each key, `rounds` times, while the nodes run in turns. Returns the last replies."""
-        for node in nodes:
-            signal_and_wait(node, signal.SIGSTOP, "T")
-        for _ in range(rounds):
-            requests = [case(key, last) for key, last in enumerate(replies)]
-            batches = [requests[at : at + DEPTH] for at in range(0, KEYS, DEPTH)]
-            replies = [reply for batch in batches for reply in self.exchange(batch, nodes)]
-        for node in nodes:
-            signal_and_wait(node, signal.SIGCONT, "S")
+        with stopped(nodes):
+            for _ in range(rounds):
+                requests = [case(key, last) for key, last in enumerate(replies)]
+                batches = [requests[at : at + DEPTH] for at in range(0, KEYS, DEPTH)]
+                replies = [reply for batch in batches for reply in self.exchange(batch, nodes)]
         return replies
 
     def exchange(self, requests: list[tuple[Any, ...]], stopped: Sequence[subprocess.Popen[bytes]] = ()) -> list[Any]:
+        self.send(requests)
+        return self.replies(requests, stopped)
+
+    def send(self, requests: list[tuple[Any, ...]]) -> None:
+        for place, connection in enumerate(self._readers):
+            connection.sendall(b"".join(map(hiredis.pack_command, requests[place :: len(self._readers)])))
+
+    def replies(self, requests: list[tuple[Any, ...]], stopped: Sequence[subprocess.Popen[bytes]]) -> list[Any]:
         """The replies to these requests. The `stopped` nodes get turns until all have come."""
         replies: dict[socket.socket, list[Any]] = {connection: [] for connection in self._readers}
-        for place, connection in enumerate(replies):
-            connection.sendall(b"".join(map(hiredis.pack_command, requests[place :: len(replies)])))
         deadline = time.monotonic() + WAIT_S
         while sum(map(len, replies.values())) < len(requests):
             if time.monotonic() > deadline:
