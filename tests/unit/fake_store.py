@@ -13,6 +13,7 @@ from typing import Any
 
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import ALL_BUCKETS, canonical_name
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.base.members import Member
@@ -558,6 +559,9 @@ class FakeStore:
 
     def ring(self) -> Ring:
         return self.data.ring
+
+    def level(self) -> int:
+        return FEATURE_LEVEL_MAX
 
     def self_number(self) -> int:
         return self.number

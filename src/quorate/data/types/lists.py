@@ -1,7 +1,7 @@
 """Lists, which need `conflicts=none` buckets.
 
-Each element is stored under its *place*, a number that grows towards the tail. A push adds one element, and only
-LINSERT moves others. Other buckets have no lists, because two sides of a partition would use the same places.
+Each element is stored under its *place*, a number that grows towards the tail. A push takes the next whole number,
+and LINSERT a fraction. Other buckets have no lists, because two sides of a partition would use the same places.
 
 A new list begins at a place that depends on the time. So a queue never reuses a place, even after it was empty, and a
 requeued element returns to its old position.
@@ -28,12 +28,18 @@ from quorate.node.crdt.changes import ASSIGN, REMOVE, Change
 from quorate.node.crdt.elements import LIST, LIST_MIDDLE, values
 from quorate.node.pages.members import Members
 from quorate.node.requests import PutRequest
+from quorate.node.store import Store
 
 T = TypeVar("T")
 LISTS_NEED: Final = "lists need"
 
 _PLACES_PER_MS: Final = 1 << 16
 _SEARCHED_FIRST: Final = 32
+_FRACTIONS_LEVEL: Final = 10
+_WHOLE_NAME_BYTES: Final = len(LIST) + 8
+_NAME_BYTES_MAX: Final = 256
+_DIGIT_BYTES: Final = 4
+_STEP_MAX: Final = 1 << 12
 
 
 async def length(session: Session, key: Key) -> int:
@@ -121,7 +127,7 @@ async def assign(session: Session, key: Key, index: int, value: bytes) -> None:
     exists, found = await _look(session, key, lambda members: (bool(members), _at(members, index)))
     if not found:
         raise CallerError("index out of range" if exists else "no such key")
-    await _write(session, key, [_assigned(_place(found[0]), value)])
+    await _write(session, key, [Change(ASSIGN, found[0].name, value)])
 
 
 @read_modify_write
@@ -167,9 +173,13 @@ async def insert(session: Session, key: Key, pivot: bytes, value: bytes, after: 
 
 
 async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[Change]:
-    """Return the changes that give `element` the index `at`. The elements on the shorter side move outwards by one
-    place."""
+    """Return the changes that give `element` the index `at`. If no place is free there, the elements on the
+    shorter side move outwards by one."""
     members, size = await _open(session, key)
+    if 0 < at < size and cast(Store, session.database.store).level() >= _FRACTIONS_LEVEL:
+        low, high = await _elements_in(session, members, range(at - 1, at + 1))
+        if name := name_between(low.name, high.name):
+            return [Change(ASSIGN, name, value)]
     _check_count(min(at, size - at))
     step, span = (-1, range(at + 1)) if at < size - at else (1, range(at - 1, size))
     inner, *moved = (await _elements_in(session, members, span))[::step]
@@ -183,6 +193,19 @@ async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[C
         yield _assigned(_place(last) + step, carried)
 
     return await slices.collected(session, changes())
+
+
+def name_between(low: bytes, high: bytes) -> bytes:
+    """Return a name that sorts between two elements' names, or an empty one if it would be too long."""
+    longest = max(len(low), len(high))
+    for size in range(longest, _NAME_BYTES_MAX, _DIGIT_BYTES)[:2]:
+        below, above = [int.from_bytes(name.ljust(size, b"\0"), "big") for name in (low, high)]
+        if step := (above - below) // 2:
+            # The longer name is usually the latest insert. Staying close to it leaves room for a series of them.
+            if size == longest and len(low) != len(high):
+                step = min(step, _STEP_MAX)
+            return (below + step if len(low) > len(high) else above - step).to_bytes(size, "big")
+    return b""
 
 
 async def replace(session: Session, key: Key, new: Iterable[bytes]) -> int:
@@ -273,7 +296,8 @@ def _span(size: int, first: int, last: int) -> range:
 
 
 def _place(element: Element) -> int:
-    return int.from_bytes(element.name[1:], "big")
+    """The whole part of the element's place."""
+    return int.from_bytes(element.name[1:_WHOLE_NAME_BYTES], "big")
 
 
 def _value_of(element: Element) -> bytes:

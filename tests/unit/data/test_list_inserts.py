@@ -1,0 +1,59 @@
+"""LINSERT writes one element, wherever it goes."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+
+import pytest
+
+from quorate.data.types import lists
+from quorate.node.crdt.elements import LIST
+from tests.unit.paged_cluster import client, cluster_of
+
+PATTERNS: dict[str, Callable[[int, random.Random], int]] = {
+    "after one pivot": lambda size, rng: 1,
+    "before one pivot": lambda size, rng: size - 1,
+    "anywhere": lambda size, rng: rng.randrange(1, size),
+}
+
+
+@pytest.mark.parametrize("pattern", PATTERNS)
+def test_names_stay_short_and_in_order(pattern: str) -> None:
+    rng, names = random.Random(1), [LIST + place.to_bytes(8, "big") for place in (255, 256)]
+    for _ in range(2_000):
+        at = PATTERNS[pattern](len(names), rng)
+        names.insert(at, lists.name_between(names[at - 1], names[at]))
+    assert names == sorted(set(names))
+    assert max(map(len, names)) <= 21
+
+
+@pytest.mark.parametrize(("level", "name_bytes_max"), [(9, 256), (10, 256), (10, 14)])
+def test_a_list_with_inserts_behaves_like_any_other(
+    level: int, name_bytes_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lists, "_NAME_BYTES_MAX", name_bytes_max)
+    monkeypatch.setattr(lists, "_STEP_MAX", 1)
+    rng, redis, model = random.Random(2), client(cluster_of("none", 1, level=level), 1), ["a", "b", "c", "d"]
+    redis.call("RPUSH", "b:l", *model)
+    for number in range(40):
+        at, after = rng.randrange(len(model)), rng.random() < 0.5
+        assert redis.call("LINSERT", "b:l", "AFTER" if after else "BEFORE", model[at], number) == len(model) + 1
+        model.insert(at + after, str(number))
+        if number % 4 == 0:
+            model = [f"l{number}", *model[1:-1], f"r{number}"]
+            model[at] = f"s{number}"
+            for words in (["LPOP"], ["RPOP"], ["LPUSH", f"l{number}"], ["RPUSH", f"r{number}"]):
+                redis.call(words[0], "b:l", *words[1:])
+            redis.call("LSET", "b:l", at, model[at])
+    redis.call("COPY", "b:l", "b:copy")
+    for key in ("b:l", "b:copy"):
+        assert redis.call("LRANGE", key, 0, -1) == [value.encode() for value in model]
+
+
+@pytest.mark.parametrize("level", [9, 10])
+def test_only_beside_the_previous_release_an_insert_moves_elements(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    redis = client(cluster_of("none", 1, level=level), 1)
+    redis.call("RPUSH", "b:l", *range(30))
+    monkeypatch.setattr(lists, "ELEMENTS_MAX", 10)
+    assert (redis.call("LINSERT", "b:l", "AFTER", 15, "new") == 31) == (level == 10)
