@@ -57,3 +57,20 @@ def test_each_lifetime_stays_what_it_was(make_cluster: MakeCluster, tmp_path: Pa
                     assert db.pexpiretime(key) + 4_000_000 < before < db.pexpiretime(copy), copy
                 else:
                     assert db.pexpiretime(key) == before == db.pexpiretime(copy), copy
+
+
+def test_fields_keep_their_ttls_even_if_the_first_parts_have_expired(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster, path, later_ms = make_cluster(1, patient=True), tmp_path / "export.jsonl", 4 * 10**12
+    for bucket in ("b", "imported", "loaded"):
+        run(cluster, "bucket", "set", bucket, "conflicts=none")
+    with Redis.from_url(f"redis://{cluster.address()}") as db:
+        fields = list("abcdefghijklmnop")
+        db.hset("b:k", mapping=dict.fromkeys(fields, LARGE_VALUE))
+        db.hpexpireat("b:k", later_ms + 1, *fields[:9])
+        db.hpexpireat("b:k", later_ms, *fields[9:15])
+        run(cluster, "export", "b", path)
+        path.write_bytes(path.read_bytes().replace(b"%d" % (later_ms + 1), b"1"))
+        run(cluster, "import", "imported", path)
+        run(cluster, "bucket", "load", "loaded", path)
+        for key in ("imported:k", "loaded:k"):
+            assert db.hpexpiretime(key, *fields) == [-2] * 9 + [later_ms] * 6 + [-1]

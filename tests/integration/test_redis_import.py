@@ -38,13 +38,13 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 def start_redis(tmp_path: Path) -> Iterator[StartRedis]:
     processes: list[subprocess.Popen[bytes]] = []
 
-    def start(*options: str) -> tuple[Redis, int]:
+    def start(*options: str, program: str = "redis-server") -> tuple[Redis, int]:
         port, cluster_port = free_ports(2)
         (folder := tmp_path / f"redis{len(processes)}").mkdir()
         command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", *options]
         if "--cluster-enabled" in options:
             command += ["--cluster-port", str(cluster_port)]
-        process = subprocess.Popen(command, executable=find("redis-server"), stdout=subprocess.PIPE, cwd=folder)
+        process = subprocess.Popen(command, executable=find(program), stdout=subprocess.PIPE, cwd=folder)
         processes.append(process)
         assert any(b"eady to accept connections" in line for line in process.stdout or ()), "Redis did not start"
         return Redis("127.0.0.1", port, protocol=2, socket_timeout=EVENT_TIMEOUT_S), port
@@ -285,3 +285,14 @@ def test_tls_errors_name_the_option_that_helps(start_redis: StartRedis, run_impo
     assert "--redis-ca" in run_import(url)[1]
     assert "--redis-certificate" in run_import(url, *trusting)[1]
     assert run_import(url, *trusting, "--redis-certificate", certificate, "--redis-key", key)[1]["compared"] == 1
+
+
+@pytest.mark.needs("redis-server-8")
+def test_fields_keep_their_ttls(shared_cluster: Cluster, start_redis: StartRedis, run_import: Import) -> None:
+    (source, port), target = start_redis(program="redis-server-8"), client_of(shared_cluster)
+    succeeded(shared_cluster, "bucket", "set", "tokens", "conflicts=none")
+    source.hset("tokens:eve", mapping={"phone": "p", "laptop": "l"})
+    source.hpexpireat("tokens:eve", 4_000_000_000_123, "phone")
+    assert run_import(f"redis://127.0.0.1:{port}/0")[0] == 0
+    assert target.hpexpiretime("tokens:eve", "phone", "laptop") == [4_000_000_000_123, -1]
+    target.delete("tokens:eve")

@@ -12,6 +12,7 @@ Words in lower case stand for something random (`words.py` has them all), everyt
 that is there twice is drawn twice as often. `+` after a word repeats it up to three times. A family may also have
 
 - `WORDS`, with words of its own: `{"field": one_of(b"f", b"g", b"")}`. Few values, so that commands meet;
+- `CONDITIONAL`, with lines for `conflicts=none` buckets only, and `REDIS_8`, with such lines that Redis 7 lacks;
 - `COMPARED`, by the command's name, for replies that are not equal byte for byte: `{"HGETALL": in_any_order}`.
   `comparisons.py` has what there is.
 

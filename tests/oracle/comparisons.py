@@ -72,6 +72,17 @@ def about_as_long_ms(redis: Any, quorate: Any) -> bool:
     return _within(redis, quorate, 1000 * LIFETIMES_APART)
 
 
+def each(comparison: Comparison) -> Comparison:
+    """Compare two arrays element by element."""
+
+    def compare(redis: Any, quorate: Any) -> bool:
+        if isinstance(redis, list) and isinstance(quorate, list):
+            return len(redis) == len(quorate) and all(map(comparison, redis, quorate))
+        return equal(redis, quorate)
+
+    return compare
+
+
 def _within(redis: Any, quorate: Any, most: int) -> bool:
     if isinstance(redis, int) and isinstance(quorate, int) and redis >= 0 and quorate >= 0:
         return abs(redis - quorate) < most

@@ -11,8 +11,9 @@ from tests.oracle.sides import QuorateSide, RedisProcess, RedisSide, Side
 
 
 @pytest.fixture(scope="module")
-def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisProcess]:
-    running = RedisProcess(tmp_path_factory.mktemp("redis"))
+def redis(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[RedisProcess]:
+    """A module that needs another version names its program in `REDIS`."""
+    running = RedisProcess(tmp_path_factory.mktemp("redis"), getattr(request.module, "REDIS", "redis-server"))
     yield running
     running.close()
 

@@ -47,10 +47,8 @@ DIFFERENCES = [
         conditional=True,
     ),
     Difference("functions", "FCALL value 0"),
-    Difference(
-        "TTLs of hash fields, modules, `MONITOR`",
-        "HEXPIRE key 1 FIELDS 1 value",
-    ),
+    Difference("TTLs of hash fields", "HEXPIRE key 1 FIELDS 1 value", conditional=True),
+    Difference("modules, `MONITOR`"),
     Difference("the payload of `DUMP`, and the replies of `OBJECT`"),
     Difference("`WAIT`, `WAITAOF`"),
     Difference("keyspace notifications"),

@@ -33,12 +33,12 @@ class Side(Protocol):
 class RedisProcess:
     """A Redis that has no port and writes no files."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, program: str = "redis-server") -> None:
         self._path = folder / "redis.sock"
         options = {"port": "0", "unixsocket": str(self._path), "save": "", "dir": str(folder)}
         arguments = [part for name, value in options.items() for part in (f"--{name}", value)]
         self._process = subprocess.Popen(
-            ["redis-server", *arguments], executable=find("redis-server"), stdout=subprocess.PIPE, cwd=folder
+            ["redis-server", *arguments], executable=find(program), stdout=subprocess.PIPE, cwd=folder
         )
         assert self._process.stdout is not None
         log = []

@@ -5,24 +5,26 @@ from __future__ import annotations
 from tools.reference.redis_commands import needs_consensus
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from tests.oracle.known import CONDITIONAL, LINES
+from tests.oracle.known import CONDITIONAL, LINES, REDIS_8
 
 WITHOUT_DATA = {"connection", "cluster", "server", "kv", "transactions", "scripting", "pubsub"}
 """Groups of commands about the connection and the servers, and those that only Quorate has. Transactions and
 scripts have tests of their own."""
 
-NOT_IN_REDIS_7 = {"DELEX", "DIGEST"}
+_ALSO_ALWAYS_WRITABLE = {"DELEX", "DIGEST", "HTTL", "HPTTL", "HEXPIRETIME", "HPEXPIRETIME"}
+"""Commands of Redis 8 that work in every bucket."""
 
 
 def test_every_command_on_data_is_compared_with_redis() -> None:
     supported = {command.name.upper() for command in ALL_COMMANDS.values() if command.group not in WITHOUT_DATA}
-    compared = {line.text.split()[0] for line in (*LINES, *CONDITIONAL)}
-    missing = supported - compared - {"HTTP"} - NOT_IN_REDIS_7
+    compared = {line.text.split()[0] for line in (*LINES, *CONDITIONAL, *REDIS_8)}
+    missing = supported - compared - {"HTTP"}
     assert not missing, f"add lines for them to a file in tests/oracle/families: {', '.join(sorted(missing))}"
 
 
 def test_the_command_table_shows_which_commands_need_consensus() -> None:
     """These are the commands that the oracle can compare only in `conflicts=none` buckets."""
-    only_there = {line.text.split()[0] for line in CONDITIONAL} - {line.text.split()[0] for line in LINES}
+    only_there = {line.text.split()[0] for line in (*CONDITIONAL, *REDIS_8)} - _ALSO_ALWAYS_WRITABLE
+    only_there -= {line.text.split()[0] for line in LINES}
     on_data = [command for command in ALL_COMMANDS.values() if command.group not in WITHOUT_DATA]
     assert {command.name.upper() for command in on_data if needs_consensus(command)} == only_there

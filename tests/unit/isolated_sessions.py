@@ -17,8 +17,8 @@ SERIALISED = BucketProperties(conflicts="none", strict=True)
 class Clients:
     """`servers[number]` is that of a node."""
 
-    def __init__(self, size: int = 1, defaults: BucketProperties = SERIALISED) -> None:
-        self.cluster = SmallCluster(size, defaults=defaults)
+    def __init__(self, size: int = 1, defaults: BucketProperties = SERIALISED, **options: Any) -> None:
+        self.cluster = SmallCluster(size, defaults=defaults, **options)
         self.servers = {number: server_of(self.cluster, number) for number in self.cluster.nodes}
 
     def client(self, node: int = 1) -> Client:

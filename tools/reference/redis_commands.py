@@ -31,7 +31,8 @@ _GROUPS: Final = {
     "cluster": "Cluster",
 }
 _CONSENSUS_GROUPS: Final = {"list", "stream", "scripting"}
-_CONSENSUS_COMMANDS: Final = {"setnx", "msetnx", "hsetnx", "renamenx", "setbit", "watch"}
+_ON_FIELD_TTLS: Final = {"hexpire", "hpexpire", "hexpireat", "hpexpireat", "hpersist", "hgetex", "hsetex", "hgetdel"}
+_CONSENSUS_COMMANDS: Final = {"setnx", "msetnx", "hsetnx", "renamenx", "setbit", "watch", *_ON_FIELD_TTLS}
 _NOTES: Final = (
     ("`SET`, `DELEX`, `EXPIRE` and its variants", "Conditions, such as `NX`, `XX` and `IFEQ`, are refused."),
     ("`BITFIELD`, `BITOP`", "`SET`, `INCRBY`, and a destination that is also a source are refused."),

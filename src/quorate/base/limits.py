@@ -69,6 +69,8 @@ CHANGES_MAX: Final = ELEMENTS_MAX + 2
 """The most elements that one write may change. Enough to copy `ELEMENTS_MAX` elements and a TTL over another key."""
 CHANGES_PER_STEP_MAX: Final = 256
 """A write with more changes is computed in steps, between which other requests run."""
+EXPIRED_FIELDS_MAX: Final = 256
+"""How many expired fields of a large hash one write removes."""
 CHANGES_PER_MS_MIN: Final = 2
 """The slowest expected rate of element changes. A large write gets a longer time limit accordingly."""
 RANKED_MEMBERS_MIN: Final = 100

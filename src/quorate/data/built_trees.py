@@ -21,14 +21,16 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
 from quorate.dynamo.quorum.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import VersionVector
-from quorate.node.crdt.elements import assigned_again
+from quorate.node.crdt.changes import ASSIGN, Change
+from quorate.node.crdt.elements import SORTED_SET
+from quorate.node.expiry.fields import assignments, elements_after
 from quorate.node.pages import layout, tree
 from quorate.node.pages.adoption import Adoption, Builder
 from quorate.node.pages.long_edits import LongEdit
 from quorate.node.pages.members import PagedMembers
 from quorate.node.pages.page_set import Row
 from quorate.node.pages.partial_records import refuse_oversized_pages
-from quorate.storage.element_types import Element, Elements, ElementValue
+from quorate.storage.element_types import Elements, ElementValue
 
 T = TypeVar("T")
 
@@ -63,23 +65,25 @@ class _Build:
         self._session = session
         self._fanout = builder.fanout
         self._tree = builder.begin(session.database.store.pages(*key).key, there.context.clock, there.context.time)
+        self._counter = self._tree.event[1]
         self.edit = LongEdit(self._tree.pages, None, builder.fanout)
 
     def adoption(self, seen: VersionVector | None = None) -> Adoption:
-        return Adoption(self.edit.top, self._tree.event[1], seen)
+        return Adoption(self.edit.top, self._counter, seen)
 
     def clear(self) -> None:
         self.edit = LongEdit(self._tree.pages, None, self._fanout)
 
-    def _elements(self, members: Iterable[tuple[bytes, ElementValue]]) -> layout.Named:
-        actor, counter, time = self._tree.event
-        return {name: (Element(name, actor, counter, time, value),) for name, value in members}
+    def _elements(self, members: Iterable[Change]) -> layout.Named:
+        named = {change.name: elements_after(change, *self._tree.event) for change in members}
+        self._counter = max([self._counter, *[elements[-1].counter for elements in named.values()]])
+        return named
 
-    def adding(self, members: Iterable[tuple[bytes, ElementValue]]) -> Iterator[None]:
+    def adding(self, members: Iterable[Change]) -> Iterator[None]:
         """Add members that the tree does not have yet, in steps."""
         yield from self.edit.change({}, self._elements(members))
 
-    def adding_without_order(self, members: Iterable[tuple[bytes, ElementValue]]) -> Iterator[None]:
+    def adding_without_order(self, members: Iterable[Change]) -> Iterator[None]:
         for _ in self.adding(members):
             self.edit.backlog.clear()
             yield
@@ -88,7 +92,7 @@ class _Build:
         self.edit.edit_order({row[0]: row for row in rows})
         yield
 
-    def replacing(self, names: list[bytes], members: Iterable[tuple[bytes, ElementValue]]) -> Iterator[None]:
+    def replacing(self, names: list[bytes], members: Iterable[Change]) -> Iterator[None]:
         """Remove `names` and add `members`, in steps."""
         before = {} if self.edit.top is None else layout.named(self._tree.pages, self.edit.top, names)
         yield from self.edit.change(before, self._elements(members))
@@ -135,7 +139,9 @@ async def of_members(
     members = await slices.in_order(session, members)
     members.reverse()
     while members:
-        await build.do(build.adding([(kind + name, value) for name, value in members[-_MEMBERS_PER_STEP:]]))
+        await build.do(
+            build.adding([Change(ASSIGN, kind + name, value) for name, value in members[-_MEMBERS_PER_STEP:]])
+        )
         del members[-_MEMBERS_PER_STEP:]
     await build.complete()
     return build.adoption(None if read is None else read.context.clock)
@@ -218,12 +224,12 @@ class Copy:
         build.clear()
         for begin in range(0, len(new), step):
             elements = await self._read(builder, partial(new.slice, begin, begin + step))
-            await build.do(build.adding_without_order(assigned_again(elements)))
+            await build.do(build.adding_without_order(assignments(elements)))
 
         def by_score(begin: int) -> list[Row]:
             return list(tree.between(self._pages, new.shown.order, begin, begin + step))
 
-        for begin in range(0, len(new) if new.shown.order else 0, step):
+        for begin in range(0, len(new) if new.kind == SORTED_SET else 0, step):
             await build.do(build.ordering(await self._read(builder, partial(by_score, begin))))
         return len(new)
 
@@ -238,6 +244,6 @@ class Copy:
         while pairs := await self._read(builder, read):
             names = [row[0] for one, other in pairs if (row := one or other)]
             elements = tuple([element for _, row in pairs if row for element in layout.elements_in(row)])
-            await build.do(build.replacing(names, assigned_again(elements)))
+            await build.do(build.replacing(names, assignments(elements)))
             count, after = count + len(names), names[-1]
         return count

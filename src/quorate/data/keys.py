@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import cast
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import is_same_bucket_epoch
@@ -12,11 +13,13 @@ from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED
-from quorate.node.store import KeyStore
+from quorate.node.store import KeyStore, Store
 
 Key = tuple[bytes, bytes]
 """A bucket and a key within it."""
 STREAMS_NEED = "streams need"
+FIELD_TTLS_NEED = "TTLs of hash fields need"
+_FIELD_TTLS_LEVEL = 10
 
 
 def check_element_name(size: int) -> None:
@@ -45,6 +48,15 @@ def require_streams(store: KeyStore, keys: Iterable[Key]) -> None:
     if not store.serves:
         raise Failed(NOT_SERVING)
     require_no_conflicts(store, keys, STREAMS_NEED)
+
+
+def require_field_ttls(store: KeyStore, key: Key) -> None:
+    """Raise unless the fields of this key can have TTLs. `store` must be the node, not a transaction's workspace."""
+    require_no_conflicts(store, [key], FIELD_TTLS_NEED)
+    if cast(Store, store).level() < _FIELD_TTLS_LEVEL:
+        raise CallerError(
+            f"{FIELD_TTLS_NEED} feature level {_FIELD_TTLS_LEVEL}. Upgrade all nodes, and run `quorate level raise`"
+        )
 
 
 def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:

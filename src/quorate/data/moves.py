@@ -27,7 +27,8 @@ from quorate.data.transactions.runner import atomically_if_possible
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import LOCK_SOURCE, LOCK_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
-from quorate.node.crdt.elements import COUNTER, assigned_again
+from quorate.node.crdt.elements import COUNTER
+from quorate.node.expiry.fields import assignments
 from quorate.node.pages.adoption import Adoption
 from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements
@@ -209,4 +210,4 @@ def _by_value(read: GetResult | Elements) -> tuple[Change, ...]:
     """Build removals that match by value, because a `conflicts=none` key cannot record which versions were removed."""
     if isinstance(read, GetResult):
         return (Change(WITHDRAW, COUNTER, read.siblings[-1].value),)
-    return tuple([Change(WITHDRAW, name, value) for name, value in assigned_again(read)])
+    return tuple([Change(WITHDRAW, one.name, one.value) for one in assignments(read)])

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from math import ceil
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -20,18 +20,19 @@ from quorate.base import steps
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.base.limits import EXPIRED_FIELDS_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.data.database import Database
 from quorate.data.failures import HAS_REGISTERS
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
-from quorate.data.keys import Key, require_streams
+from quorate.data.keys import Key, require_field_ttls, require_streams
 from quorate.data.rights import Need, require
 from quorate.data.transactions.workspace import Workspace
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
-from quorate.node.crdt.changes import REMOVE, writes_stream
+from quorate.node.crdt.changes import DROP_EXPIRED, REMOVE, Change, sets_field_ttls, writes_stream
+from quorate.node.crdt.elements import HASH
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
 from quorate.node.users.users import EVERYTHING, Account
@@ -160,7 +161,8 @@ class Session:
         buckets = dict.fromkeys([bucket for bucket, _ in keys])
         return all(store.bucket_properties(one).serialised for one in buckets)
 
-    async def get(self, key: Key, r: int = 0) -> GetResult:
+    async def get(self, key: Key, r: int = 0, by_name: bool = False) -> GetResult:
+        """Read a key. Pass `by_name` if only single members will be looked up in it."""
         require(self.account, Need.READ, key[0])
         request = GetRequest(*key, r or self._options.r, self.left_ms())
         answer: GetResult | Failure
@@ -169,7 +171,20 @@ class Session:
             answer = self.workspace.apply(request)
         else:
             answer = await steps.Wait(partial(self.store.get, request))
+            if type(answer) is GetResult and answer.collection is not None and answer.collection.fields_expired_ms:
+                await self._drop_expired_fields(key, by_name)
+                answer = await steps.Wait(partial(self.store.get, request))
         return _checked(answer)
+
+    async def _drop_expired_fields(self, key: Key, only_some: bool) -> None:
+        """Remove a hash's expired fields, so that a slower clock cannot bring them back, and counting need not skip
+        them. Failures are harmless: reads hide these fields anyway."""
+        request = PutRequest(*key, changes=(Change(DROP_EXPIRED, HASH),))
+        while self.is_register(key) and self.connected:
+            result: PutResult | Failure = await steps.Wait(partial(self.store.put, request))
+            dropped = 0 if isinstance(result, Failure) else cast(int, result.outcomes[0])
+            if only_some or dropped < EXPIRED_FIELDS_MAX:
+                return
 
     async def get_before_write(self, key: Key) -> GetResult:
         """Read from enough replicas that a write can be based on the result."""
@@ -186,6 +201,8 @@ class Session:
         require(self.account, Need.WRITE, request.bucket)
         if writes_stream(request.changes):  # Check here, because copies and imports write streams too.
             require_streams(self.database.store, [(request.bucket, request.key)])
+        elif request.changes and sets_field_ttls(request.changes):
+            require_field_ttls(self.database.store, (request.bucket, request.key))
         if self.workspace is not None and request.changes and not self.in_script:
             for _ in self.workspace.preparing(request):
                 await self.pause()

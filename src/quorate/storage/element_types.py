@@ -54,7 +54,10 @@ class ObservedReset(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class Expiry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """One lifetime of a collection or counter, from creation to expiry. A write after expiry begins a new one."""
+    """One lifetime of a collection or counter, from creation to expiry. A write after expiry begins a new one.
+
+    Under the name of a hash field, it is that field's TTL (`node.expiry.fields`).
+    """
 
     since: Count
     """The HLC time at which this lifetime began."""
@@ -73,8 +76,8 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
     """A reference to a large collection whose elements are stored outside the record, in a tree of pages."""
 
     root: PageId
-    order: Annotated[bytes, Meta(max_length=16)]
-    """The root of a sorted set's second tree, which is ordered by score. Empty for other types."""
+    order: Annotated[bytes, Meta(max_length=40)]
+    """The root of a sorted set's second tree, which is ordered by score. For a hash, see `node.expiry.fields`."""
     count: Count
     """The number of members."""
     size_bytes: Count

@@ -24,7 +24,9 @@ from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import (
     ADD,
     ASSIGN,
+    ASSIGN_EXPIRING,
     CLEAR,
+    DROP_EXPIRED,
     EXCHANGE,
     GET_AND_EXPIRE,
     IF_ABSENT,
@@ -53,6 +55,7 @@ _ACTIONS.update({EXCHANGE: "exchange", WITHDRAW: "withdraw", REMOVE_SEEN: "remov
 _ACTIONS.update({LOCK_SOURCE: "claim source", LOCK_TARGET: "claim target", RELEASE: "release"})
 _ACTIONS.update({PATCH: "patch", KEEP_EXPIRY: "keep lifetime"})
 _ACTIONS.update({SWAP_EXPIRY: "swap lifetime", GET_AND_EXPIRE: "get and expire", RESCORE: "rescore"})
+_ACTIONS.update({ASSIGN_EXPIRING: "assign with TTL", DROP_EXPIRED: "drop expired"})
 _CONDITIONS = {IF_ABSENT: "if absent", IF_PRESENT: "if present", IF_UNCHANGED: "if unchanged"}
 _UNTOLD = frozenset(
     {

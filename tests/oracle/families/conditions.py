@@ -44,3 +44,12 @@ PEXPIREAT key unix_ms NX
 PEXPIREAT key unix_ms GT
 PEXPIREAT key unix_ms LT XX
 """
+REDIS_8 = """
+SET key value
+SET key value IFEQ value
+SET key value IFNE value GET
+DELEX key
+DELEX key IFEQ value
+DELEX key IFNE value
+DIGEST key
+"""

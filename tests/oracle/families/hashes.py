@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
-from tests.oracle.comparisons import as_many, in_any_order, pairs_in_any_order, scanned
+from tests.oracle.comparisons import (
+    about_as_long,
+    about_as_long_ms,
+    as_many,
+    each,
+    in_any_order,
+    pairs_in_any_order,
+    scanned,
+)
 from tests.oracle.families import counters
 from tests.oracle.words import one_of
 
 WORDS = {
     **counters.WORDS,
     "field": one_of("", "a", "b", "c", "name", b"\xff\x00\r\n"),
+    "field_condition": one_of("NX", "XX", "gt", "LT"),
+    "field_unix": one_of(0, 1, 4_000_000_000, 4_000_050_000, 70_368_744_178),
+    "field_unix_ms": one_of(0, 1, 4_000_000_000_000, 4_000_050_000_000, 2**46 - 1, 2**46),
     "cursor_junk": one_of("x", "1.5"),
 }
 COMMANDS = """
@@ -50,7 +61,44 @@ HSCAN key 0
 HSCAN key 0 MATCH *a* COUNT 100
 HSCAN key cursor_junk
 """
+REDIS_8 = """
+HEXPIRE key lifetime FIELDS 1 field
+HEXPIRE key lifetime FIELDS 2 field field
+HEXPIRE key past FIELDS 1 field
+HEXPIRE key junk FIELDS 1 field
+HEXPIRE key lifetime FIELDS number field
+HEXPIRE key lifetime NX XX FIELDS 1 field
+HPEXPIRE key lifetime_ms NX FIELDS 2 field field
+HPEXPIRE key lifetime_ms XX FIELDS 2 field field
+HEXPIREAT key field_unix field_condition FIELDS 3 field field field
+HPEXPIREAT key field_unix_ms FIELDS 2 field field
+HPEXPIREAT key field_unix_ms field_condition FIELDS 2 field field
+HPERSIST key FIELDS 2 field field
+HPERSIST key FIELDS number field
+HTTL key FIELDS 3 field field field
+HPTTL key FIELDS 2 field field
+HEXPIRETIME key FIELDS 3 field field field
+HPEXPIRETIME key FIELDS 2 field field
+HTTL key junk 1 field
+HGETEX key FIELDS 2 field field
+HGETEX key EX lifetime FIELDS 2 field field
+HGETEX key PXAT field_unix_ms FIELDS 2 field field
+HGETEX key PERSIST FIELDS 1 field
+HGETEX key EX lifetime PERSIST FIELDS 1 field
+HGETDEL key FIELDS 2 field field
+HSETEX key FIELDS 1 field value
+HSETEX key EX lifetime FIELDS 2 field value field number
+HSETEX key FNX PX lifetime_ms FIELDS 2 field value field value
+HSETEX key FXX EXAT field_unix FIELDS 1 field value
+HSETEX key KEEPTTL FIELDS 2 field value field value
+HSETEX key FNX FXX FIELDS 1 field value
+HSETEX key FIELDS 2 field value field
+"""
 COMPARED = {
+    "HTTL": each(about_as_long),
+    "HEXPIRETIME": each(about_as_long),
+    "HPTTL": each(about_as_long_ms),
+    "HPEXPIRETIME": each(about_as_long_ms),
     "HGETALL": pairs_in_any_order,
     "HKEYS": in_any_order,
     "HVALS": in_any_order,

@@ -19,7 +19,8 @@ from quorate.data.typed.typed_values import MEDIA_TYPES, as_typed_put, siblings_
 from quorate.dynamo.quorum.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import ASSIGN, CLEAR, Change
-from quorate.node.crdt.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, assigned_again, score_of
+from quorate.node.crdt.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, score_of
+from quorate.node.expiry.fields import assignments
 from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Element
 from tests.sampling import examples
@@ -46,7 +47,7 @@ def test_what_was_read_can_be_written(kind: bytes, data: st.DataObject) -> None:
     clear, *changes = put_of(sibling.content_type, sibling.value).changes
     assert clear.action == CLEAR
     assert result.collection is not None
-    expected = [Change(ASSIGN, name, value) for name, value in assigned_again(result.collection.elements)]
+    expected = list(assignments(result.collection.elements))
     assert sorted(changes, key=lambda change: change.name) == expected
 
 

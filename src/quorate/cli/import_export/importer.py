@@ -45,6 +45,8 @@ IN_DOUBT = (
     "this row may have been stored before an interruption, and clients may have changed its key since; the key was "
     "left as it is"
 )
+_FIELDS_EXPIRED = "expired"
+"""Stands for the context of a hash whose fields so far have all expired. Its next part begins the hash."""
 _AFTER_REJECTED = "an earlier part of this collection was rejected"
 _TOO_LARGE = "a value has at most"
 _COLLECTION_TYPES = "application/vnd.quorate."
@@ -217,7 +219,9 @@ class Importer:
 
     async def _put_first(self, row: Row) -> str:
         if len(row.values) == 1 and row.values[0].content_type.startswith(_COLLECTION_TYPES):
-            return await self._put_part(row, self._begun_by(row))
+            context = await self._put_part(row, self._begun_by(row))
+            has_ended = b'"expires_at_ms"' in row.values[0].data and await self._is_gone(row.key)
+            return _FIELDS_EXPIRED if has_ended else context
         await self._put(row)
         return ""
 
@@ -225,7 +229,12 @@ class Importer:
         first = self._first_parts[row.key]
         if first.is_rejected:
             raise CallerError(_AFTER_REJECTED)
-        return await self._put_part(row, first)
+        if first.context != _FIELDS_EXPIRED:
+            return await self._put_part(row, first)
+        value = replace(row.values[0], members_before=0, expires_ms=first.expires_ms)
+        context = await self._put_first(replace(row, values=[value]))
+        self._first_parts[row.key] = replace(first, context=context)
+        return context
 
     async def _put_part(self, row: Row, first: FirstPart) -> str:
         value = replace(row.values[0], expires_ms=first.expires_ms)

@@ -21,7 +21,8 @@ from quorate.data.ttls import BUCKET, expiry_after, string_put
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.node.crdt.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
-from quorate.node.crdt.elements import COUNTER, EXPIRY, assigned_again
+from quorate.node.crdt.elements import COUNTER, EXPIRY
+from quorate.node.expiry.fields import assignments
 from quorate.node.expiry.key_epochs import lives
 from quorate.node.pages.layout import ELEMENT_BYTES, size_of
 from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
@@ -117,7 +118,7 @@ def _assignments(members: Members) -> Divided[list[Change]]:
             yield
         elements = members.slice(begin, begin + step)
         size_bytes = _with_size(size_bytes, elements)
-        assigned += [Change(ASSIGN, name, value) for name, value in assigned_again(elements)]
+        assigned += assignments(elements)
     return assigned
 
 
@@ -178,12 +179,12 @@ def _edits(changes: list[Change], before: Members, after: Members) -> Divided[li
         edits += [_element_change(elements, name) for name, elements in zip(part, written, strict=True)]
     if names and not any_exists:
         # Every added member was removed again, but WATCH and the bucket's TTL must still see a write.
-        return [Change(ASSIGN, *next(assigned_again(after.slice(0, 1))))]
+        return list(assignments(after.slice(0, 1)))
     return edits
 
 
 def _element_change(found: Elements, name: bytes) -> Change:
-    return Change(ASSIGN, *next(assigned_again(found))) if found else Change(REMOVE, name)
+    return next(assignments(found)) if found else Change(REMOVE, name)
 
 
 def _expiring(expiry_ms: int) -> tuple[Change, ...]:

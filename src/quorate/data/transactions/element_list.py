@@ -16,6 +16,7 @@ from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.node.crdt.changes import CLEAR, EXCHANGE, Change
 from quorate.node.crdt.elements import EXPIRY, elements_of, value_elements
+from quorate.node.expiry.fields import without_expired_fields
 from quorate.node.requests import PutRequest
 
 ELEMENTS_MIN: Final = 32
@@ -39,8 +40,8 @@ def fits_unpaged(elements: Elements, changes: tuple[Change, ...]) -> bool:
 class ElementList:
     """A collection's elements as a sorted list that is edited in place, with an undo log."""
 
-    def __init__(self, record: Record) -> None:
-        self._tuple: Elements | None = value_elements(record.elements)
+    def __init__(self, record: Record, now_ms: int) -> None:
+        self._tuple: Elements | None = without_expired_fields(value_elements(record.elements), now_ms)
         self.elements = list(self._tuple)
         self._bytes = _size_of(self.elements)
         self._names: list[bytes] = []

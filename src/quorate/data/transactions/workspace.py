@@ -330,7 +330,7 @@ class Workspace:
             before.element_list,
         )
         if names is not None and record is not None and elements is None and len(record.elements) >= ELEMENTS_MIN:
-            elements = None if is_paged(record) else ElementList(record)
+            elements = None if is_paged(record) else ElementList(record, self._now_ms)
         if names is not None and record is not None and elements is not None and elements.can_edit(request, names):
             record = elements.partial_record(record, names)
         else:

@@ -2,7 +2,7 @@
 
 A hash is `{"field": "value"}`, a list `["element"]`, a set `["member"]`, and a sorted set `{"member": score}`. A
 HyperLogLog is `{"count": 3, "registers": "…"}`, with compressed registers. `data.types.streams.documents` has the form
-of a stream.
+of a stream. A hash field with a TTL has `{"value": "…", "expires_at_ms": 1900000000000}` in place of its value.
 
 Bytes that are not UTF-8 become lone surrogates, as in Python's file names, so every export can be imported again.
 """
@@ -37,12 +37,14 @@ from quorate.node.crdt.elements import (
     SET,
     SORTED_SET,
     STREAM,
+    elements_of,
     score_of,
     value_of,
     values,
 )
+from quorate.node.expiry import fields
 from quorate.node.requests import PutRequest
-from quorate.storage.element_types import Elements, ElementValue
+from quorate.storage.element_types import Elements, ElementValue, Expiry
 
 MEDIA_TYPES: Final = {
     HASH: "application/vnd.quorate.hash+json",
@@ -54,6 +56,7 @@ MEDIA_TYPES: Final = {
 }
 _KINDS: Final = {media_type: kind for kind, media_type in MEDIA_TYPES.items()}
 _MEMBERS_PER_STEP: Final = 2_048
+_EXPIRES: Final = "expires_at_ms"
 
 
 def siblings_of(result: GetResult) -> list[Sibling]:
@@ -79,7 +82,7 @@ def as_sibling(collection: Collection) -> Divided[Sibling]:
 
 
 def _document_of(kind: bytes, elements: Elements) -> Divided[Any]:
-    named: dict[str, str | float | None] = {}
+    named: dict[str, Any] = {}
     listed: list[str | float | None] = []
     begin = 0
     while begin < len(elements):
@@ -91,6 +94,9 @@ def _document_of(kind: bytes, elements: Elements) -> Divided[Any]:
             listed += [_json_value(name if kind == SET else value) for name, value in members]
         else:
             named.update({_text(name): _json_value(value) for name, value in members})
+        for name in {one.name for one in elements[begin:end] if type(one.value) is Expiry}:
+            if expiry_ms := fields.expiry_of(elements_of(elements, name)):
+                named[_text(name[1:])] = {"value": named[_text(name[1:])], _EXPIRES: expiry_ms}
         begin = end
         if len(elements) > _MEMBERS_PER_STEP:
             yield
@@ -147,9 +153,10 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
         raise CallerError(f"a collection has at most {ELEMENTS_MAX} members in one write; this one has more")
     elements = (yield from streams.elements_of(document)) if kind == STREAM else _elements(kind, document)
     changes = [Change(CLEAR, kind)]
-    for name, value in elements:
-        check_element_name(len(name))
-        changes.append(Change(ASSIGN, kind + name, value))
+    for member, value in elements:
+        check_element_name(len(member))
+        name = kind + member
+        changes.append(fields.assignment(name, *value) if isinstance(value, tuple) else Change(ASSIGN, name, value))
         if not len(changes) % _MEMBERS_PER_STEP:
             yield
     if request.ttl_ms >= 0 and len(changes) > 1:
@@ -166,7 +173,7 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
     )
 
 
-def _elements(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue]]:
+def _elements(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue | tuple[bytes, int]]]:
     """Yield the name and value of each member of a typed value. Raises `CallerError`."""
     if kind == HYPERLOGLOG:
         yield b"", _registers(document)
@@ -178,9 +185,18 @@ def _elements(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue]
             yield (LIST_MIDDLE + place).to_bytes(8, "big"), _bytes(element)
     elif kind not in (SET, LIST) and isinstance(document, dict):
         for name, value in document.items():
-            yield _bytes(name), score_of(_score(value)) if kind == SORTED_SET else _bytes(value)
+            yield _bytes(name), score_of(_score(value)) if kind == SORTED_SET else _field(value)
     else:
         raise CallerError("a set or list is a JSON array of text, and a hash or sorted set is a JSON object")
+
+
+def _field(value: Any) -> bytes | tuple[bytes, int]:
+    """Decode the value of a hash field, with its expiry if it has one."""
+    if not isinstance(value, dict) or value.keys() != {"value", _EXPIRES}:
+        return _bytes(value)
+    if type(value[_EXPIRES]) is not int or not 0 < value[_EXPIRES] <= fields.EXPIRY_MS_MAX:
+        raise CallerError(f"{_EXPIRES} is a Unix time in milliseconds")
+    return _bytes(value["value"]), value[_EXPIRES]
 
 
 def _registers(document: Any) -> bytes:

@@ -117,10 +117,11 @@ async def named(
 ) -> list[Elements]:
     """Look up each of these members. The result for an absent member is empty."""
     names = [kind + member for member in members]
+    found = await (session.get_before_write(key) if before_write else session.get(key, by_name=True))
+    check_type(found, kind)
     if len(names) <= _LOOKUPS_PER_STEP:
-        return await look(session, key, kind, lambda found: found.all_named(names), before_write)
-    found = await members_of(session, key, kind, before_write)
-    return await named_in(session, found, names)
+        return await paged_reads.look(session, key, found, lambda stored: stored.all_named(names))
+    return await named_in(session, paged_reads.members_in(session, key, found), names)
 
 
 async def named_in(session: Session, found: Members, names: Sequence[bytes]) -> list[Elements]:

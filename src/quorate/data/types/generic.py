@@ -13,7 +13,7 @@ from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.data import moves, paged_reads, slices
 from quorate.data.built_trees import Copy, builder_to_copy
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key, require_no_conflicts, require_streams, require_writable
+from quorate.data.keys import Key, require_field_ttls, require_no_conflicts, require_streams, require_writable
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_if_possible
@@ -22,8 +22,10 @@ from quorate.data.types import lists, strings
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context
 from quorate.node.crdt.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, ONLY_IF_ABSENT, Change, new_string
-from quorate.node.crdt.elements import EXPIRY, LIST, STREAM, TYPE_NAMES, assigned_again
+from quorate.node.crdt.elements import EXPIRY, HASH, LIST, STREAM, TYPE_NAMES
+from quorate.node.expiry.fields import assignments
 from quorate.node.pages.adoption import Builder
+from quorate.node.pages.layout import roots_of
 from quorate.node.requests import PutRequest
 from quorate.node.users.users import EVERYTHING
 
@@ -132,6 +134,8 @@ def _require_type(session: Session, found: GetResult, target: Key) -> None:
         lists.require_order(session, [target])
     elif kind == STREAM:
         require_streams(session.database.store, [target])
+    elif kind == HASH and found.collection and len(roots_of(found.collection.elements)) > 1:
+        require_field_ttls(session.database.store, target)  # A large hash has a second tree only for TTLs.
 
 
 async def _copy(session: Session, source: Key, target: Key, overwrite: bool, copied: Copy | None) -> bool | None:
@@ -242,7 +246,7 @@ def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: 
         string = strings.latest(session.store, found.siblings)
         assert string is not None, "the source exists"
         return string_put(target, string.value, string.content_type, expiry_ms, session.now_ms(), seen)
-    changes = [Change(ASSIGN, name, value) for name, value in assigned_again(found.collection.elements)]
+    changes = list(assignments(found.collection.elements))
     if seen is None:
         changes.insert(0, Change(CLEAR, changes[0].name))
     if expiry_ms != BUCKET:

@@ -2,19 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import cast
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple, TypeVar, cast
 
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_BYTES_MAX
 from quorate.data import slices
-from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.keys import FIELD_TTLS_NEED, Key, require_no_conflicts
 from quorate.data.session import Session
-from quorate.data.ttls import BUCKET
+from quorate.data.transactions.runner import atomically
+from quorate.data.ttls import BUCKET, NEVER
 from quorate.data.types import elements
-from quorate.node.crdt.changes import ADDED, ASSIGN, IF_ABSENT, Change
+from quorate.node.crdt.changes import ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.node.crdt.elements import HASH, value_of, values
+from quorate.node.expiry import fields as ttls
 from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements
+
+T = TypeVar("T")
+
+
+class Field(NamedTuple):
+    value: bytes
+    expiry_ms: int = NEVER
+
+
+Fields = dict[bytes, Field]
+Editor = Callable[[Fields, int], Iterator[T]]
+"""Changes the fields that it gets with the time in Unix milliseconds, and yields a result for each name."""
 
 
 async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:
@@ -24,6 +38,39 @@ async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes
 
 def _values(fields: list[Elements]) -> list[bytes | None]:
     return [cast(bytes, value_of(field)) if field else None for field in fields]
+
+
+async def with_ttls(session: Session, key: Key, names: Sequence[bytes]) -> Fields:
+    """Look up these fields. Absent ones are left out."""
+    found: Fields = {}
+
+    def take(part: list[Elements]) -> None:
+        found.update({one[0].name[1:]: Field(cast(bytes, value_of(one)), ttls.expiry_of(one)) for one in part if one})
+
+    await slices.converted(session, await elements.named(session, key, HASH, names), take)
+    return found
+
+
+async def edit(
+    session: Session, key: Key, names: Sequence[bytes], editor: Editor[T], feature: str = FIELD_TTLS_NEED
+) -> list[T]:
+    """Read the fields `names`, and store what `editor` makes of them, atomically. Returns what `editor` yields."""
+    require_no_conflicts(session.store, [key], feature)
+
+    async def body(inside: Session) -> list[T]:
+        before = await with_ttls(inside, key, names)
+        after = dict(before)
+        results = await slices.collected(inside, editor(after, inside.now_ms()))
+        changed = (name for name in dict.fromkeys(names) if before.get(name) is not after.get(name))
+        if changes := await slices.collected(inside, (_change(name, after.get(name)) for name in changed)):
+            await elements.change(inside, key, changes)
+        return results
+
+    return await atomically(session, [key], body)
+
+
+def _change(name: bytes, field: Field | None) -> Change:
+    return Change(REMOVE, HASH + name) if field is None else ttls.assignment(HASH + name, *field)
 
 
 async def items(session: Session, key: Key) -> list[tuple[bytes, bytes]]:

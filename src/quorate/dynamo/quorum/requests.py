@@ -70,6 +70,8 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """For a large collection stored in pages: elements written before this hybrid logical time have expired."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
     """For a large collection stored in pages: how much to subtract from counters that were reset (`node.crdt.sums`)."""
+    fields_expired_ms: Count = 0
+    """The time of the read, if the stored hash had expired fields then (`node.expiry.fields`). Otherwise 0."""
 
     @property
     def is_paged(self) -> bool:

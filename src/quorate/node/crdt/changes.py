@@ -70,6 +70,10 @@ GET_AND_EXPIRE: Final = 15
 """Set the expiry of a string or counter. The outcome is its value."""
 RESCORE: Final = 16
 """Assign a score computed from the current one (`node.crdt.rescoring`). The outcome is `CHANGED` or `UNCHANGED`."""
+ASSIGN_EXPIRING: Final = 17
+"""Like `ASSIGN`, for a hash field with a TTL (`node.expiry.fields`). `value` begins with 8 bytes for the expiry."""
+DROP_EXPIRED: Final = 18
+"""Store a hash without its expired fields. The outcome is the number of dropped elements."""
 
 UNCHANGED: Final = 0
 CHANGED: Final = 1
@@ -93,7 +97,7 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """One operation on one element. Its outcome is None if its `conditions` are not met. Each coordinator checks them
     against its own record, so two concurrent changes may both pass."""
 
-    action: Annotated[int, Meta(ge=ASSIGN, le=RESCORE)]
+    action: Annotated[int, Meta(ge=ASSIGN, le=DROP_EXPIRED)]
     name: ElementName
     value: ElementValue = None
     conditions: Annotated[int, Meta(ge=0, le=127)] = 0
@@ -152,7 +156,7 @@ def adds_data(change: Change) -> bool:
     """True if the change can make the key larger. Removals, locks and changes of the TTL cannot."""
     if change.action == EXCHANGE:
         return change.value is not None
-    return change.action in (ASSIGN, ADD, RAISE, ADOPT, PATCH, RESCORE) and change.name != EXPIRY
+    return change.action in (ASSIGN, ADD, RAISE, ADOPT, PATCH, RESCORE, ASSIGN_EXPIRING) and change.name != EXPIRY
 
 
 def patch(offset: int, value: bytes, bytes_max: int) -> tuple[Change, ...]:
@@ -213,6 +217,10 @@ def writes_stream(changes: tuple[Change, ...]) -> bool:
     return len(changes) > 0 and changes[0].name.startswith(STREAM)
 
 
+def sets_field_ttls(changes: tuple[Change, ...]) -> bool:
+    return changes[0].name.startswith(HASH) and ASSIGN_EXPIRING in [change.action for change in changes]
+
+
 def is_long(changes: tuple[Change, ...]) -> bool:
     """True if there are so many changes that they are applied in steps (`node.pages.long_writes`)."""
     return len(changes) > CHANGES_PER_STEP_MAX
@@ -255,6 +263,8 @@ def _is_possible(change: Change) -> bool:
         return value is None or isinstance(value, bytes)
     if change.action == RESCORE:
         return kind == SORTED_SET and change.conditions in (ALWAYS, IF_PRESENT) and rescoring.is_valid(value)
+    if change.action >= ASSIGN_EXPIRING:
+        return kind == HASH and (change.action == DROP_EXPIRED or (isinstance(value, bytes) and len(value) >= 8))
     if change.action >= ADOPT:
         return change.action in (SWAP_EXPIRY, GET_AND_EXPIRE) and change.name == EXPIRY and isinstance(value, int)
     if change.action == REMOVE_SEEN:

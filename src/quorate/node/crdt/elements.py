@@ -17,8 +17,7 @@ stays hidden until the visible members are removed, or a write of the whole key 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
-from itertools import groupby
+from collections.abc import Sequence
 from operator import attrgetter
 from struct import Struct
 from typing import Final
@@ -297,10 +296,3 @@ def values(elements: Elements) -> list[tuple[bytes, ElementValue]]:
             found.append((name[1:], value))
         at = end
     return found
-
-
-def assigned_again(elements: Elements) -> Iterator[tuple[bytes, ElementValue]]:
-    """Yield the (name, value) assignments that would copy `elements` to another key. Values include increments."""
-    for name, group in groupby(elements, _name):
-        value = value_of(list(group))
-        yield name, score_of(value) if isinstance(value, float) else value

@@ -27,9 +27,11 @@ from quorate.node.crdt.changes import (
     ADDED,
     ADOPT,
     ASSIGN,
+    ASSIGN_EXPIRING,
     CHANGED,
     CLEAR,
     CONTINUED,
+    DROP_EXPIRED,
     EXCHANGE,
     GET_AND_EXPIRE,
     IF_ABSENT,
@@ -60,6 +62,7 @@ from quorate.node.crdt.changes import (
 from quorate.node.crdt.events import NOTHING_KEPT, ElementEvent
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import is_shard, observed_resets_for, shard_of, without_reset_increments
+from quorate.node.expiry.fields import elements_after
 from quorate.node.expiry.kept_expiry import KeptExpiry, expiry_to_keep
 from quorate.node.expiry.key_epochs import holds_values, is_replaced_after
 from quorate.node.expiry.strings import as_blind
@@ -319,7 +322,13 @@ class ElementWrite:
             return self._remove_seen(name, elements, seen.decode(change.value))
         if action == WITHDRAW:
             return self._withdraw(name, elements, change.value)
-        return self._write(change, elements)
+        return self._drop_expired() if action == DROP_EXPIRED else self._write(change, elements)
+
+    def _drop_expired(self) -> int:
+        dropped = len(read.value_elements(self._record.elements)) - len(self._elements)
+        if dropped and not self.changed:
+            self.changed, self.event.restarts_ttl = True, False
+        return dropped
 
     def _write(self, change: Change, elements: list[Element]) -> Outcome:
         """Apply a change that stores a value. `elements` are the current versions of its element."""
@@ -334,9 +343,13 @@ class ElementWrite:
             return self._raise(name, elements, change.value)
         if action == RESCORE:
             return self._rescore(name, elements, change.value)
-        if action != ASSIGN:
+        if action == ASSIGN:
+            self._reset(name, [self.event.element(name, change.value)])
+        elif action == ASSIGN_EXPIRING:
+            self._reset(name, list(elements_after(change, self._actor, self._counter, self.event.time)))
+            self._last_counter = self._written[name][-1].counter
+        else:
             raise CallerError("a move lock must be the only change of its request")
-        self._reset(name, [self.event.element(name, change.value)])
         if not elements:
             return ADDED
         return CHANGED if read.value_of(self._written[name]) != self._value(elements) else UNCHANGED

@@ -6,5 +6,7 @@ Read `strings` and `operation` first, then `key_epochs` for collections and coun
 - If one side of a partition extends a TTL and the other lets the key expire, the key survives. So writes leave expired
   values in the record while an extension may still arrive (`late_extensions`, `unread`).
 
-Pure modules: `kept_expiry`, `key_epochs`, `late_extensions`, `messages`, `origins`, `strings`, `unread`.
+`fields` has the TTLs of hash fields.
+
+Pure modules: `fields`, `kept_expiry`, `key_epochs`, `late_extensions`, `messages`, `origins`, `strings`, `unread`.
 """

@@ -28,6 +28,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import EXPIRY, LATEST, expiry_elements, has_names, value_elements
 from quorate.node.crdt.shard_resets import without_expired
+from quorate.node.expiry.fields import without_expired_fields
 from quorate.node.versions.algebra import live_siblings
 from quorate.storage.element_types import Element, Elements, Expiry
 
@@ -54,7 +55,7 @@ class _Interval:
 class KeyEpoch:
     """The part of a record that is alive at one moment."""
 
-    __slots__ = ("elements", "expired", "expiry_ms", "own", "previous", "siblings", "since")
+    __slots__ = ("elements", "expired", "expiry_ms", "hides_fields", "own", "previous", "siblings", "since")
 
     def __init__(self, siblings: list[Sibling], elements: Elements) -> None:
         self.siblings = siblings
@@ -71,6 +72,8 @@ class KeyEpoch:
         """The Unix time at which the epoch ends; 0: never."""
         self.own = False
         """True if a command has set the expiry, so that the bucket's TTL does not apply."""
+        self.hides_fields = False
+        """True if expired hash fields were left out of `elements`."""
 
     @property
     def lives(self) -> bool:
@@ -124,7 +127,11 @@ def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
     heads = expiry_elements(elements)
     for element in heads:
         if isinstance(element.value, Expiry):
-            return current_key_epoch(live_siblings(record, 0), heads, value_elements(elements), now_ms)
+            stored = value_elements(elements)
+            values = without_expired_fields(stored, now_ms)
+            found = current_key_epoch(live_siblings(record, 0), heads, values, now_ms)
+            found.hides_fields = len(values) < len(stored)
+            return found
     return _without_key_epochs(record, now_ms)
 
 

@@ -19,8 +19,9 @@ import msgspec
 
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Counter, Record
-from quorate.node.crdt.elements import COUNTER, EXPIRY, HYPERLOGLOG, SORTED_SET, amount_in, score_of, value_of
+from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, SORTED_SET, amount_in, score_of, value_of
 from quorate.node.crdt.shard_resets import oldest_time
+from quorate.node.expiry.fields import SUMMARY, expiry_of, summary_of
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages import tree
 from quorate.node.pages.page_set import ID_BYTES, PageSet, Row
@@ -78,7 +79,7 @@ def _trees_of(elements: Elements) -> list[Paged]:
 
 def roots_of(elements: Elements) -> list[bytes]:
     """The roots of all trees that `elements` refer to."""
-    return [root for paged in _trees_of(elements) for root in (paged.root, paged.order) if root]
+    return [root for paged in _trees_of(elements) for root in (paged.root, paged.order[:ID_BYTES]) if root]
 
 
 def may_be_paged(body: bytes) -> bool:
@@ -194,9 +195,34 @@ def changed(pages: PageSet, top: Element | None, before: Named, after: Named, fa
         pages.backlog.update(_order_edits(names, before, after))
     elif kind == SORTED_SET:
         order = tree.edited(pages, order, _order_edits(names, before, after), old.fanout)
+    elif kind == HASH and (order or len(new) > 1):  # A field with a TTL has two elements.
+        order = _expiries_after(pages, old, names, before, after)
     _, _, count, oldest, newest = tree.summary(pages, root)
     size_bytes, writers = old.size_bytes - size_of(gone) + size_of(new), _writers(old, gone, new)
     return Element(kind, writers[0][0], 1, newest, Paged(root, order, count, size_bytes, oldest, writers, old.fanout))
+
+
+def _expiries_after(pages: PageSet, old: Paged, names: list[bytes], before: Named, after: Named) -> bytes:
+    """Update the tree that lists a hash's fields by expiry. Returns the new `Paged.order`."""
+    edits: dict[bytes, Row | None] = {}
+    for name in names:
+        was_ms, expiry_ms = expiry_of(before.get(name, ())), expiry_of(after.get(name, ()))
+        if was_ms:
+            edits[_BITS.pack(was_ms) + name] = None
+        if expiry_ms:
+            key = _BITS.pack(expiry_ms) + name
+            edits[key] = (key, b"", 1, expiry_ms, expiry_ms)
+    root = tree.edited(pages, old.order[:ID_BYTES], edits, old.fanout)
+    return root and root + SUMMARY.pack(*tree.summary(pages, root)[2:])
+
+
+def expired_fields(pages: PageSet, paged: Paged, now_ms: int, limit: int) -> list[bytes]:
+    """The names of up to `limit` fields of a large hash that have expired, oldest first."""
+    if not 0 < summary_of(paged)[1] <= now_ms:
+        return []
+    root = paged.order[:ID_BYTES]
+    count = min(limit, tree.index(pages, root, _BITS.pack(now_ms + 1)))
+    return [row[0][_BITS.size :] for row in tree.between(pages, root, 0, count)]
 
 
 def with_order(top: Element, order: bytes) -> Element:

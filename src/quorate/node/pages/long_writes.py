@@ -19,6 +19,7 @@ from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.node.crdt.changes import (
     ADD,
     ASSIGN,
+    ASSIGN_EXPIRING,
     CLEAR,
     ONLY_IF_ABSENT,
     REMOVE,
@@ -42,7 +43,7 @@ from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.node.versions.write_rules import Rules
 
-_ACTIONS: Final = (ASSIGN, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
+_ACTIONS: Final = (ASSIGN, ASSIGN_EXPIRING, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
 _REMOVALS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)
 _SORTED_PER_STEP: Final = 4_096
 _RESETS_PER_CHUNK: Final = 2_048

@@ -17,6 +17,7 @@ from quorate.dynamo.quorum.requests import Collection
 from quorate.node.crdt.elements import LIST, STREAM, elements_of
 from quorate.node.crdt.shard_resets import without_expired
 from quorate.node.crdt.sums import without_reset_increments
+from quorate.node.expiry.fields import without_expired_fields
 from quorate.node.pages import layout, tree
 from quorate.node.pages.layout import elements_in, paged_in
 from quorate.node.pages.page_set import PageSet, Row
@@ -107,7 +108,9 @@ class PagedMembers(Members):
         super().__init__()
         self.pages = pages
         self._top = collection.elements[0]
+        self.kind = self._top.name
         self._hidden_before = collection.hidden_before
+        self._expired_ms = collection.fields_expired_ms
         self._resets = {(observed.name, observed.actor, observed.run): observed for observed in collection.marks}
         self._shown: Paged | None = None
 
@@ -124,6 +127,9 @@ class PagedMembers(Members):
                 before = layout.named(pages, top, sorted({run[0] for run in self._resets}))
                 after = {name: without_reset_increments(elements, self._resets) for name, elements in before.items()}
                 top = layout.changed(pages, top, before, after, stored.fanout)
+            if top is not None and self._expired_ms:
+                expired = layout.expired_fields(pages, paged_in(top), self._expired_ms, stored.count)
+                top = layout.changed(pages, top, layout.named(pages, top, sorted(expired)), {}, stored.fanout)
             self._shown = Paged(tree.EMPTY, tree.EMPTY, 0, 0, 0, (), stored.fanout) if top is None else paged_in(top)
         return self._shown
 
@@ -143,6 +149,8 @@ class PagedMembers(Members):
 
     def _live(self, row: Row | None) -> Elements:
         elements = () if row is None else elements_in(row)
+        if self._expired_ms:
+            elements = without_expired_fields(elements, self._expired_ms)
         return without_reset_increments(without_expired(elements, self._hidden_before), self._resets)
 
     def index(self, name: bytes) -> int:

@@ -13,12 +13,12 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import PAGE_BYTES_MAX
+from quorate.base.limits import EXPIRED_FIELDS_MAX, PAGE_BYTES_MAX
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
-from quorate.node.crdt.changes import ADD, ADOPT, ASSIGN, CLEAR, EXCHANGE, REMOVE, Change
-from quorate.node.crdt.elements import EXPIRY, LATEST, SORTED_SET, elements_of_type, value_elements
+from quorate.node.crdt.changes import ADD, ADOPT, ASSIGN, CLEAR, DROP_EXPIRED, EXCHANGE, REMOVE, Change
+from quorate.node.crdt.elements import EXPIRY, HASH, LATEST, SORTED_SET, elements_of_type, value_elements
 from quorate.node.crdt.events import PILED_UP_MAX, ElementEvent
 from quorate.node.crdt.sums import may_drop_resets, observed_resets_in, require_room_for_resets, reset_elements
 from quorate.node.crdt.writes import ElementWrite
@@ -103,6 +103,11 @@ class PartialRecord:
         self.size_bytes = -1
         """The size of the members in the first partial record, or -1 if it is unknown."""
         wanted = list(changes)
+        top = self._elements[-1] if self._elements else None
+        if top is not None and top.name == HASH and type(top.value) is Paged and top.value.order:
+            # The write drops the expired fields that it loads. It loads more than it can add, so that none pile up.
+            limit = EXPIRED_FIELDS_MAX if wanted and wanted[0].action == DROP_EXPIRED else 2 * len(wanted)
+            wanted += [Change(REMOVE, name) for name in layout.expired_fields(pages, top.value, now_ms, limit)]
         if len(records) == 1 and _is_plain(records[0], wanted, now_ms):
             self._cut_plain(records[0], wanted)
         else:

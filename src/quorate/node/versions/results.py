@@ -24,9 +24,10 @@ from quorate.node.crdt.sums import (
     totals_in,
     without_reset_increments,
 )
+from quorate.node.expiry.fields import summary_of
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.expiry.strings import kind_of
-from quorate.node.pages.layout import hidden_before
+from quorate.node.pages.layout import hidden_before, paged_in
 from quorate.node.versions.algebra import live_siblings
 from quorate.node.versions.contexts import client_context, context_after, context_of, with_shown
 from quorate.storage.element_types import Expiry
@@ -49,6 +50,9 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
         collection = Collection(elements_of_type(elements, shown), found.expiry_ms, latest_time(record.elements), kind)
         if collection.is_paged:
             collection = replace(collection, hidden_before=hidden_before(record, now_ms), marks=tuple(marks.values()))
+            found.hides_fields = 0 < summary_of(paged_in(collection.elements[0]))[1] <= now_ms
+        if found.hides_fields:
+            collection = replace(collection, fields_expired_ms=now_ms)
         return GetResult(context_with_totals(record, name, shows), [], collection)
     siblings = with_counter(found.siblings, elements)
     if found.since or siblings is not found.siblings or found.expiry_ms:

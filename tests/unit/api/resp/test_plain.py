@@ -188,7 +188,6 @@ def test_what_cannot_be_honoured_is_refused(arguments: list[str], message: str) 
         ("WAIT", "KV.PUT with W"),
         ("MIGRATE", "quorate export"),
         ("MSETEX", "use SET for each"),
-        ("HEXPIRE", "use EXPIRE"),
         ("SHUTDOWN", "quorate"),
     ],
 )

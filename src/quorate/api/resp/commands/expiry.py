@@ -23,7 +23,7 @@ _ABSENT: Final = -2
 _FOR_EVER: Final = -1
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
 
-_UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
+UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 
 
 def invalid_time(command: bytes) -> str:
@@ -33,11 +33,11 @@ def invalid_time(command: bytes) -> str:
 
 def ttl_options(command: bytes) -> dict[bytes, Convert]:
     beyond = invalid_time(command)
-    return {name: integer_option(name.decode(), 1, INTEGER_MAX // ms, beyond=beyond) for name, ms in _UNITS_MS.items()}
+    return {name: integer_option(name.decode(), 1, INTEGER_MAX // ms, beyond=beyond) for name, ms in UNITS_MS.items()}
 
 
 _GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**ttl_options(b"getex"), b"PERSIST": flag}
-_EXCLUSIVE: Final = [*_UNITS_MS, b"KEEPTTL", b"PERSIST"]
+_EXCLUSIVE: Final = [*UNITS_MS, b"KEEPTTL", b"PERSIST"]
 
 
 def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
@@ -45,9 +45,9 @@ def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
     given = [name for name in _EXCLUSIVE if name in options]
     if len(given) > 1:
         raise CallerError(f"syntax error: options {given[0].decode()} and {given[1].decode()} exclude each other")
-    if not given or given[0] not in _UNITS_MS:
+    if not given or given[0] not in UNITS_MS:
         return NEVER if b"PERSIST" in options else BUCKET
-    amount_ms: int = options[given[0]] * _UNITS_MS[given[0]]
+    amount_ms: int = options[given[0]] * UNITS_MS[given[0]]
     return ttl_until(amount_ms, now_ms) if given[0].endswith(b"AT") else min(amount_ms, TTL_MS_MAX)
 
 
@@ -109,7 +109,7 @@ async def getex(call: Call, arguments: list[bytes]) -> bytes:
 
 _ttl: Final = _showing_ttl(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms + 500) // 1000)
 _pttl: Final = _showing_ttl(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms))
-_expiretime: Final = _showing_ttl(lambda expiry_ms, _: expiry_ms // 1000)
+_expiretime: Final = _showing_ttl(lambda expiry_ms, _: (expiry_ms + 500) // 1000)
 _pexpiretime: Final = _showing_ttl(lambda expiry_ms, _: expiry_ms)
 
 COMMANDS = [

@@ -1,21 +1,37 @@
-"""Commands on hashes."""
+"""Commands on hashes, and on the TTLs of their fields."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Iterator
+from math import ceil
+from typing import Any, Final
 
+from quorate.api.arguments import Convert, integer, integer_option
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.collections import containing, counting, sampling, scanning
-from quorate.api.resp.options import float_amount, integer_amount
+from quorate.api.resp.commands.expiry import UNITS_MS, invalid_time
+from quorate.api.resp.options import INTEGER_MAX, flag, float_amount, integer_amount, parse_options
 from quorate.base.errors import CallerError
+from quorate.data.ttls import NEVER
 from quorate.data.types import hashes
+from quorate.data.types.hashes import Field, Fields
 from quorate.node.crdt.elements import HASH
+from quorate.node.expiry.fields import EXPIRY_MS_MAX
 
 _GROUP: Final = "hash"
+_ABSENT, _FOR_EVER, _NOT_MET, _DONE, _DELETED = -2, -1, 0, 1, 2
+"""The replies for each field of a command on TTLs."""
+_NEGATIVE: Final = "invalid expire time, must be >= 0"
+_TIMES: Final = {name: integer_option(name.decode(), 0, INTEGER_MAX, beyond=_NEGATIVE) for name in UNITS_MS}
+_CONDITIONS: Final[dict[bytes, Callable[[int, int], bool]]] = {
+    b"NX": lambda old_ms, _: not old_ms,
+    b"XX": lambda old_ms, _: bool(old_ms),
+    b"GT": lambda old_ms, new_ms: 0 < old_ms < new_ms,
+    b"LT": lambda old_ms, new_ms: not 0 < old_ms <= new_ms,
+}
 
 
 async def hset(call: Call, arguments: list[bytes]) -> bytes:
@@ -53,7 +69,10 @@ async def hget(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def hmget(call: Call, arguments: list[bytes]) -> bytes:
-    found = await hashes.get(call, call.key(arguments[1]), arguments[2:])
+    return await _values(call, await hashes.get(call, call.key(arguments[1]), arguments[2:]))
+
+
+async def _values(call: Call, found: list[bytes | None]) -> bytes:
     replies.check_size(found)
     return await long_replies.array(call, found, lambda value: replies.optional(value, call.resp3))
 
@@ -75,6 +94,135 @@ async def hkeys(call: Call, arguments: list[bytes]) -> bytes:
 async def hvals(call: Call, arguments: list[bytes]) -> bytes:
     items = await hashes.items(call, call.key(arguments[1]))
     return await long_replies.array(call, items, lambda item: replies.bulk(item[1]))
+
+
+def _with_fields(
+    arguments: list[bytes], start: int, *choices: dict[bytes, Convert], width: int = 1
+) -> tuple[dict[bytes, Any], list[bytes]]:
+    """Parse `[option …] FIELDS count field …`, with at most one option from each of `choices`."""
+    at = next((at for at in range(start, len(arguments) - 1) if arguments[at].upper() == b"FIELDS"), 0)
+    if not at:
+        raise CallerError("Mandatory argument FIELDS is missing or not at the right position")
+    options = parse_options(arguments[:at], start, {name: how for one in choices for name, how in one.items()})
+    for choice in choices:
+        if len(options.keys() & choice) > 1:
+            raise CallerError(f"Only one of {b', '.join(choice).decode()} can be specified")
+    positive = "Parameter `numFields` should be greater than 0"
+    if width * integer(arguments[at + 1], "the count", 1, INTEGER_MAX, positive) != len(arguments) - at - 2:
+        raise CallerError("The `numfields` parameter must match the number of arguments")
+    return options, arguments[at + 2 :]
+
+
+def _expiry(command: bytes, options: dict[bytes, Any], now_ms: int) -> int:
+    """Return the expiry that EX, PX, EXAT or PXAT requests, or `NEVER`."""
+    for name in options.keys() & UNITS_MS:
+        expiry_ms: int = options[name] * UNITS_MS[name] + (0 if name.endswith(b"AT") else now_ms)
+        if expiry_ms > EXPIRY_MS_MAX:
+            raise CallerError(invalid_time(command))
+        return max(1, expiry_ms)
+    return NEVER
+
+
+def _store(fields: Fields, name: bytes, value: bytes, expiry_ms: int, now_ms: int) -> int:
+    if 0 < expiry_ms <= now_ms:
+        fields.pop(name, None)
+        return _DELETED
+    fields[name] = Field(value, expiry_ms)
+    return _DONE
+
+
+def _expire(unit: bytes) -> DataCommand:
+    """Build a variant of `HEXPIRE key time [NX | XX | GT | LT] FIELDS count field …`."""
+
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        time = {unit: _TIMES[unit](arguments[2])}
+        conditions, names = _with_fields(arguments, 3, dict.fromkeys(_CONDITIONS, flag))
+
+        def editor(fields: Fields, now_ms: int) -> Iterator[int]:
+            expiry_ms = _expiry(arguments[0], time, now_ms)
+            for name in names:
+                if name not in fields:
+                    yield _ABSENT
+                elif all(_CONDITIONS[one](fields[name].expiry_ms, expiry_ms) for one in conditions):
+                    yield _store(fields, name, fields[name].value, expiry_ms, now_ms)
+                else:
+                    yield _NOT_MET
+
+        results = await hashes.edit(call, call.key(arguments[1]), names, editor)
+        return await long_replies.array(call, results, replies.integer)
+
+    return run
+
+
+async def hpersist(call: Call, arguments: list[bytes]) -> bytes:
+    _, names = _with_fields(arguments, 2)
+
+    def editor(fields: Fields, now_ms: int) -> Iterator[int]:
+        for name in names:
+            if name in fields and fields[name].expiry_ms:
+                yield _store(fields, name, fields[name].value, NEVER, now_ms)
+            else:
+                yield _FOR_EVER if name in fields else _ABSENT
+
+    return await long_replies.array(
+        call, await hashes.edit(call, call.key(arguments[1]), names, editor), replies.integer
+    )
+
+
+def _showing_ttl(unit: bytes) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        _, names = _with_fields(arguments, 2)
+        fields = await hashes.with_ttls(call, call.key(arguments[1]), names)
+        since_ms = 0 if unit.endswith(b"AT") else call.now_ms()
+
+        def reply(name: bytes) -> bytes:
+            if name not in fields or not fields[name].expiry_ms:
+                return replies.integer(_FOR_EVER if name in fields else _ABSENT)
+            return replies.integer(max(0, ceil((fields[name].expiry_ms - since_ms) / UNITS_MS[unit])))
+
+        return await long_replies.array(call, names, reply)
+
+    return run
+
+
+async def hgetex(call: Call, arguments: list[bytes]) -> bytes:
+    """HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field …"""
+    options, names = _with_fields(arguments, 2, {**_TIMES, b"PERSIST": flag})
+
+    def editor(fields: Fields, now_ms: int) -> Iterator[bytes | None]:
+        expiry_ms = _expiry(arguments[0], options, now_ms)
+        for name in names:
+            field = fields.get(name)
+            if field is not None and options and field.expiry_ms != expiry_ms:
+                _store(fields, name, field.value, expiry_ms, now_ms)
+            yield None if field is None else field.value
+
+    return await _values(call, await hashes.edit(call, call.key(arguments[1]), names, editor))
+
+
+async def hgetdel(call: Call, arguments: list[bytes]) -> bytes:
+    _, names = _with_fields(arguments, 2)
+
+    def editor(fields: Fields, _: int) -> Iterator[bytes | None]:
+        return (fields.pop(name).value if name in fields else None for name in names)
+
+    return await _values(call, await hashes.edit(call, call.key(arguments[1]), names, editor, "HGETDEL needs"))
+
+
+async def hsetex(call: Call, arguments: list[bytes]) -> bytes:
+    """HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …"""
+    options, words = _with_fields(arguments, 2, {**_TIMES, b"KEEPTTL": flag}, {b"FNX": flag, b"FXX": flag}, width=2)
+    names = words[::2]
+
+    def editor(fields: Fields, now_ms: int) -> Iterator[int]:
+        expiry_ms = _expiry(arguments[0], options, now_ms)
+        if (b"FNX" in options and fields) or (b"FXX" in options and len(fields) < len(set(names))):
+            return
+        for name, value in zip(names, words[1::2], strict=True):
+            keeps = b"KEEPTTL" in options and name in fields
+            yield _store(fields, name, value, fields[name].expiry_ms if keeps else expiry_ms, now_ms)
+
+    return replies.integer(bool(await hashes.edit(call, call.key(arguments[1]), names, editor)))
 
 
 _hrandfield: Final = sampling(HASH, b"WITHVALUES", replies.optional)
@@ -99,4 +247,16 @@ COMMANDS = [
     on_key("hincrbyfloat", _add(float_amount), 4, 4, "Add a fraction to the number in a field", WRITE, _GROUP),
     on_key("hrandfield", _hrandfield, 2, ANY_NUMBER, "Random fields of a hash", READ, _GROUP),
     on_key("hscan", _hscan, 3, ANY_NUMBER, "A page of a hash's fields, with their values", READ, _GROUP),
+    on_key("hexpire", _expire(b"EX"), 6, ANY_NUMBER, "Set the TTL of fields in seconds", WRITE, _GROUP),
+    on_key("hpexpire", _expire(b"PX"), 6, ANY_NUMBER, "Set the TTL of fields in milliseconds", WRITE, _GROUP),
+    on_key("hexpireat", _expire(b"EXAT"), 6, ANY_NUMBER, "Set the expiry of fields in Unix seconds", WRITE, _GROUP),
+    on_key("hpexpireat", _expire(b"PXAT"), 6, ANY_NUMBER, "Set the expiry of fields in Unix ms", WRITE, _GROUP),
+    on_key("hpersist", hpersist, 5, ANY_NUMBER, "Remove the TTL of fields", WRITE, _GROUP),
+    on_key("httl", _showing_ttl(b"EX"), 5, ANY_NUMBER, "Seconds until fields expire", READ, _GROUP),
+    on_key("hpttl", _showing_ttl(b"PX"), 5, ANY_NUMBER, "Milliseconds until fields expire", READ, _GROUP),
+    on_key("hexpiretime", _showing_ttl(b"EXAT"), 5, ANY_NUMBER, "Unix seconds at which fields expire", READ, _GROUP),
+    on_key("hpexpiretime", _showing_ttl(b"PXAT"), 5, ANY_NUMBER, "Unix ms at which fields expire", READ, _GROUP),
+    on_key("hgetex", hgetex, 5, ANY_NUMBER, "Get fields, and change their TTL", WRITE, _GROUP),
+    on_key("hsetex", hsetex, 6, ANY_NUMBER, "Set fields with a TTL", WRITE, _GROUP),
+    on_key("hgetdel", hgetdel, 5, ANY_NUMBER, "Get fields, and remove them", WRITE, _GROUP),
 ]

@@ -13,10 +13,6 @@ _GROUPS: dict[str, str] = {
     "in a bucket with durability=fsync, every write already waits for the disks": "WAITAOF",
     "use SET for each key, inside MULTI if they must change together": "MSETEX",
     "use COPY with DB, and then DEL": "SWAPDB MOVE",
-    "fields have no TTLs of their own; use EXPIRE on the hash, or a key for each field": (
-        "HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HPERSIST HEXPIRETIME HPEXPIRETIME HGETEX HSETEX"
-    ),
-    "another client could change the field between the two steps; use HGET and HDEL": "HGETDEL",
     "use the quorate command to manage nodes": (
         "SHUTDOWN SAVE BGSAVE BGREWRITEAOF REPLICAOF SLAVEOF SYNC PSYNC REPLCONF FAILOVER MODULE "
         "DEBUG PFDEBUG PFSELFTEST LOLWUT"

@@ -51,13 +51,13 @@ def read(shard: Shard, keys: list[bytes]) -> Iterator[Content]:
         yield Content(key, kinds[key], _expiry_ms(left, now_ms), commands)
 
 
-def read_copies(server: Server, kinds: dict[bytes, Any], keys: list[bytes]) -> Iterator[Content]:
+def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys: list[bytes]) -> Iterator[Content]:
     """Read `keys` from Quorate, assuming that they have the types in `kinds`, which saves a quorum read for each."""
     replies = server.each(command for key in keys for command in _reads_of_copy(kinds[key], key))
     for key in keys:
         kind, reply = kinds[key], next(replies)
         if kind in _COLLECTIONS:
-            commands = _commands(server, key, (kind, reply, next(replies)), _plan_of_copy(kind), False)
+            commands = _commands(server, key, (kind, reply, next(replies)), _plan_of_copy(kind), field_ttls)
             yield Content(key, kind, _expiry_ms(reply, 0), commands)
         else:
             expires_ms = reply[1][-1][3] if isinstance(reply, list) and reply[1] else 0
@@ -134,11 +134,12 @@ def _members(server: Server, key: bytes, kind: bytes, page: Any, pace: Pace, fie
         cursor, words = page
         if kind == b"zset":
             words[::2], words[1::2] = [repr(float(score) + 0.0).encode() for score in words[1::2]], words[::2]
-        if field_ttls and words:
-            fields = words[::2]
-            if max(server.call(b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields)) >= 0:
-                raise KeyRefused("fields of this hash have lifetimes of their own, which Quorate cannot store")
         yield from _writes(add, key, words)
+        if field_ttls and (fields := words[::2]):
+            expiries = server.call(b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields)
+            for field, expiry_ms in zip(fields, expiries, strict=True):
+                if expiry_ms != -1:  # -2 means that the field is gone by now. A time in the past removes it.
+                    yield b"HPEXPIREAT", key, b"%d" % max(0, expiry_ms), b"FIELDS", b"1", field
         if cursor == b"0":
             return
         pace.received(len(words) // _WORDS_OF_MEMBER[add], words)

@@ -59,7 +59,8 @@ class Copier:
     def differing(self, keys: list[bytes]) -> list[bytes]:
         original = self._patiently(keys, partial(_summarise, self._read))
         kinds = {key: summary.kind for key, summary in original.items()}
-        copied = self._patiently(keys, partial(_summarise, partial(contents.read_copies, self._target, kinds)))
+        read_copies = partial(contents.read_copies, self._target, kinds, self._shard.has_field_ttls)
+        copied = self._patiently(keys, partial(_summarise, read_copies))
         return [key for key in keys if not self._same(original[key], copied[key])]
 
     def remove_deleted(self, keys: list[bytes]) -> int:

@@ -1,0 +1,26 @@
+"""The commands that Redis 7 lacks reply as in Redis 8, among those that create, change and copy their keys."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
+from tests.oracle.known import COMPARED, CONDITIONAL, LINES, REDIS_8
+
+REDIS = "redis-server-8"
+pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs(REDIS)]
+
+_OTHERS = {"HSET", "HSETNX", "HINCRBY", "HDEL", "HGETALL", "HLEN", "COPY", "RENAME", "EXISTS", "GET"}
+
+
+@pytest.mark.parametrize("connect", ["none"], indirect=True)
+@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 12), marks=pytest.mark.slow)], ids=["few", "many"])
+def test_newer_commands_reply_as_in_redis(connect: Connect, seeds: range) -> None:
+    known = [*REDIS_8, *[line for line in (*LINES, *CONDITIONAL) if line.text.split()[0] in _OTHERS]]
+    for seed in seeds:
+        random = Random(seed)
+        episode = Episode([Step(random.choice(known).draw(random)) for _ in range(800)], 2 + seed % 2, 10)
+        if mismatch := first_mismatch(episode, connect, COMPARED):
+            pytest.fail(str(shortened(mismatch, lambda one: first_mismatch(one, connect, COMPARED))), pytrace=False)
