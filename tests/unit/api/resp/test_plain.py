@@ -76,7 +76,7 @@ def test_set_with_a_lifetime(options: list[Any], milliseconds: int) -> None:
     assert session.call("PTTL", "k") == milliseconds
     assert session.call("TTL", "k") == (milliseconds + 500) // 1000
     assert session.call("PEXPIRETIME", "k") == 1_700_000_000_000 + milliseconds
-    assert session.call("EXPIRETIME", "k") == (1_700_000_000_000 + milliseconds) // 1000
+    assert session.call("EXPIRETIME", "k") == (1_700_000_000_500 + milliseconds) // 1000
     session.clock.wall += milliseconds
     assert session.call("GET", "k") is None
     assert session.call("TTL", "k") == -2
