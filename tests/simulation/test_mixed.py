@@ -39,6 +39,8 @@ CAUGHT_BY = {
     "a-move-waits-only-for-the-first-region": 1,
     "a-range-shows-undecided-values": 1,
     "a-delete-needs-no-replica": 10,
+    "a-cart-needs-a-replica": 1,
+    "an-expiry-uncovers-an-older-value": 1,
     "an-old-repeat-is-applied-again": 7,
     "a-repeat-resets-later-increments": 1,
     "a-partial-command-is-not-done": 11,

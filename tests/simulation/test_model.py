@@ -294,6 +294,13 @@ def test_a_delete_that_only_fallbacks_acknowledged_still_takes_effect() -> None:
     assert not allowed("siblings", [*deleted, "3 5-6: GET → 'a'"], overlaps=False)
 
 
+def test_fallbacks_remove_only_the_members_that_they_hold() -> None:
+    old, added = "1 1-2: HSET a 1 → 1", "2 3-4: HSET a 2 → 1"
+    assert allowed("siblings", [old, added, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
+    assert not allowed("siblings", [old, "2 5-6: HDEL a → 0"], overlaps=False)
+    assert not allowed("siblings", [old, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
+
+
 def test_a_put_can_be_seen_beside_an_earlier_one_only_until_it_is_answered() -> None:
     both = "KV.GET → [('a', '', 0), ('b', '', 0)]"
     puts = ["1 1-2: SET a → 'OK'", "1 3-8: SET b → 'OK'"]

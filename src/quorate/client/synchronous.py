@@ -236,7 +236,8 @@ class Bucket:
         `ConditionNotMet` is raised, and nothing is written.
 
         In other buckets, concurrent updates become siblings, which the next update merges. With last-write-wins, one of
-        them is lost.
+        them is lost. If too few replicas can be reached to read the key, an update with `merge` in a `siblings` bucket
+        starts from None when the read has timed out, and writes a sibling.
 
         The retries within `timeout_ms` count as three `attempts`. If the update was certainly not done by then, each
         further attempt reads again, and has its own `timeout_ms`.
@@ -264,11 +265,14 @@ class Bucket:
                 command = commands.get_command(self._name, key, None)
                 try:
                     reply = self._calls.execute(command, self._name, time.left_ms(monotonic() * 1000))
-                except Unavailable:
+                    got = got_of_reply(reply, self._codec)
+                except Unavailable as error:
                     if time.blames_crowd(monotonic() * 1000):
                         continue
-                    raise
-                got = got_of_reply(reply, self._codec)
+                    if merge is None or isinstance(error, Overloaded) or not self._keeps_siblings():
+                        raise
+                    got = Got("", [])
+                    time.restart(monotonic() * 1000)
                 time.waited(command.waited_ms)
                 value = commands.changed(change(merged_value(got, merge)))
                 try:
@@ -282,6 +286,14 @@ class Bucket:
                 except Unavailable:
                     if not time.blames_crowd(monotonic() * 1000):
                         raise
+
+    def _keeps_siblings(self) -> bool:
+        """True if a put with an empty context replaces nothing in this bucket, and fallbacks may store it."""
+        try:
+            found = self.properties()
+        except QuorateError:
+            return False
+        return found["conflicts"] == "siblings" and not found["strict"] and "becomes" not in found
 
     def _replace(self, key: Key, value: Any, context: str, ttl: Seconds | None, time: UpdateTime) -> None:
         """Write the result of an update. If it times out behind other writes of the key, retry with more time."""

@@ -127,6 +127,10 @@ class UpdateTime:
         """Extend the deadline by `waited_ms`, the time that a request has spent in the client's own queue."""
         self._began_ms += waited_ms
 
+    def restart(self, now_ms: float) -> None:
+        """Give the write a time limit of its own, after a read that has used up the time."""
+        self._began_ms = now_ms
+
     def pause_ms(self, now_ms: float, context: str) -> float:
         """Return the pause after a conflict in which the key had `context`, or 0 to give up."""
         if context == self._context or now_ms >= self._renews_until_ms:

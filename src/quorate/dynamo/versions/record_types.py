@@ -52,6 +52,8 @@ BY_BUCKET: Final = 2
 shortens the expiry, so that the shortened copy wins a merge."""
 EXPIRY_CHANGED: Final = 1 << 8
 """Added to `Sibling.kind` each time a client changes the expiry. Of two copies of a value, the higher `kind` wins."""
+HIDES_OLDER: Final = (0,)
+"""The `Sibling.deleted` of a value with `hides_older`. Written from feature level 10."""
 KIND_MAX: Final = 1 << 62
 """An upper bound that no real value's `kind` reaches."""
 
@@ -81,8 +83,8 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The ids of the operations that this write ends: those of the writes that it has replaced, directly or indirectly,
     and its own if it is a retry. Some entries are flags, not ids (`node.versions.losers`, `node.retries.retention`)."""
     deleted: Operations = ()
-    """In a tombstone: the operation ids of the deleted values. In a value: the data of the properties `origin` and
-    `stamp`. They share this field because adding another would change the encoding of every record."""
+    """In a tombstone: the operation ids of the deleted values. In a value: the data of `origin`, `stamp` and
+    `hides_older`. They share this field because adding another would change the encoding of every record."""
 
     @property
     def dot(self) -> Dot:
@@ -92,13 +94,18 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     def origin(self) -> tuple[int, ...]:
         """For an edit that keeps the TTL, such as APPEND: identifies the write that set the TTL
         (`node.expiry.origins`)."""
-        return () if self.kind == TOMBSTONE else self.deleted[:2]
+        return () if self.kind == TOMBSTONE or len(self.deleted) < 2 else self.deleted[:2]
 
     @property
     def stamp(self) -> tuple[int, ...]:
         """For an edit such as APPEND: two times that order concurrent changes of its TTL
         (`node.expiry.origins.Stamp`)."""
         return self.deleted[2:] if self.kind != TOMBSTONE and len(self.deleted) == 4 else ()
+
+    @property
+    def hides_older(self) -> bool:
+        """True for a put with a TTL that reached no replica. Older siblings expire with it (`node.crdt.removals`)."""
+        return self.kind != TOMBSTONE and self.deleted == HIDES_OLDER
 
     def with_origin(self, origin: tuple[int, ...], stamp: tuple[int, ...]) -> Sibling:
         """Return a copy of this value with new TTL bookkeeping. The properties `origin` and `stamp` explain the

@@ -46,6 +46,7 @@ from quorate.node.crdt.missed_writes import need_no_read, put_writers
 from quorate.node.crdt.open_puts import records_after
 from quorate.node.crdt.pending_write import MISSED, PendingWrite
 from quorate.node.crdt.put import ElementPut, put_of
+from quorate.node.crdt.removals import is_targeted
 from quorate.node.crdt.rules import rules_of
 from quorate.node.leases.lease_rules import (
     Refusal,
@@ -58,7 +59,13 @@ from quorate.node.leases.lease_table import is_of_move, needs_lease
 from quorate.node.leases.quorum_lease import are_majorities, no_majority_to_take
 from quorate.node.pages.replica.incremental_writes import precompute, select
 from quorate.node.pages.selections import LongSelection
-from quorate.node.plain.put import WITHOUT_CONFLICTS, element_coordinator
+from quorate.node.plain.put import (
+    WITHOUT_CONFLICTS,
+    are_out_of_reach,
+    element_coordinator,
+    lacks_replica,
+    witnesses_for,
+)
 from quorate.node.versions.results import written_context
 from quorate.storage.commit_queue import no_waiter
 
@@ -125,7 +132,18 @@ class ElementOperation(PendingWrite):
         if not isinstance(plan, PutPlan):
             self._fail(plan)
             return False
+        is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._held)
+        self._unwitnessed = self._targeted_without_replicas(bucket, placement) if is_cut_off else None
         return not self._awaits_lease() and self._apply(bucket, placement, plan, strict)
+
+    def _targeted_without_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
+        node = self._node
+        return [
+            one
+            for one in self._requests
+            if is_targeted(one.request.changes)
+            and are_out_of_reach(node, witnesses_for(node, one.request, bucket, placement, self._key, one.w), placement)
+        ]
 
     def _apply(self, bucket: BucketView, placement: Placement, plan: PutPlan, strict: bool) -> bool:
         """Compute and send the new record, or begin the step that must come first. Returns True to try again now."""
@@ -157,6 +175,9 @@ class ElementOperation(PendingWrite):
             return self._on_error(error)
         if self._barred_resets:
             self._drop_resets(self._barred_resets, placement)
+            return True
+        if self._unwitnessed and has_read and (missing := self._missing_targets()):
+            self._refuse((missing, lacks_replica(node, placement)))
             return True
         if self._handover is not None and self._handover.prepares.are_due:
             self._prepare(bucket, placement, plan, found, strict)
@@ -315,7 +336,8 @@ class ElementOperation(PendingWrite):
         put = put_of(self._node, bucket, placement, plan, self._key, record, previous, w, self._left_ms(), self._on_put)
         put.push, put.element_coordinator = self._push, self._usual_coordinator
         self._ask_for_missed_writes(put)
-        put.require_witnesses([] if strict or self._held else requests, needed)
+        witnessed = [one for one in requests if one not in self._unwitnessed] if self._unwitnessed else requests
+        put.require_witnesses([] if strict or self._held else witnessed, needed)
         if len(requests) == 1 and self._handover is None and not self._held:
             put.offer_early_result(requests[0])
         put.start(marker, replaced)

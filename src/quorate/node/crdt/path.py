@@ -18,11 +18,12 @@ from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.crdt.operation import ElementOperation
+from quorate.node.crdt.removals import is_targeted
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.leases.move_locks import first_region_ms, needs_one_coordinator
 from quorate.node.leases.service import Leases
 from quorate.node.path import WITH_CONFLICTS, Path, is_for_register, request_of
-from quorate.node.plain.put import lacks_replica, witnesses_for
+from quorate.node.plain.put import are_out_of_reach, lacks_replica, witnesses_for
 from quorate.node.requests import PutRequest
 from quorate.node.retries.forward import RetryingForward
 
@@ -100,7 +101,7 @@ class MergingPath(OrderedPath):
         if not self._passes_move_locks(put, request):
             return
         witnesses = witnesses_for(node, request, put.bucket, placement, put.key, put.w)
-        if witnesses is not None and not (placement.coordinates and witnesses.may_suffice(node)):
+        if are_out_of_reach(node, witnesses, placement) and not is_targeted(request.changes):
             put.reply(lacks_replica(node, placement))
         elif placement.first_sides and takes_data(request.changes):
             self.leases.first_region.do(put.key, request, put.w, put.timeout_ms, put.reply)

@@ -21,6 +21,7 @@ from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Chan
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.crdt.missed_writes import FirstEvent, Reply, last_writer, replies_of
+from quorate.node.crdt.removals import misses_target
 from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.leases.conditional_writes import is_conditional
 from quorate.node.leases.handover import Handover
@@ -74,6 +75,7 @@ class PendingWrite:
         "_replicated_digest",
         "_requests",
         "_step",
+        "_unwitnessed",
         "_usual_coordinator",
     )
 
@@ -121,6 +123,8 @@ class PendingWrite:
         self._barred_resets: list[WaitingRequest] | None = None
         """The counter GETSETs to drop from this write, because they need a majority or a cross-region lease that it
         lacks."""
+        self._unwitnessed: list[WaitingRequest] | None = None
+        """The removals that go on without enough replicas. Each must find its target here (`node.crdt.removals`)."""
 
     def _merged(self, found: Previous, others: list[Record]) -> Previous:
         """The local record `found`, merged with the records `others`."""
@@ -161,7 +165,7 @@ class PendingWrite:
         if has_increments:
             placement = self._node.view.placement_of(self._key)
             self._barred_resets = barred_resets(placement, self._requests, self._lacks_majority)
-        if self._barred_resets:
+        if self._barred_resets or (self._unwitnessed and self._missing_targets()):
             return None, marker
         if not write.changed or (any_refused and not self._is_current and self._read_failure is None):
             return None, marker
@@ -171,6 +175,14 @@ class PendingWrite:
         if completes and not any_refused:
             self._first = FirstEvent(write, found[0] or Record({}, []), record, replies)
         return record, marker
+
+    def _missing_targets(self) -> list[WaitingRequest]:
+        """The requests in `_unwitnessed` whose target only the unreachable replicas may hold."""
+        return [
+            one
+            for one in self._unwitnessed or ()
+            if isinstance(one.outcome, tuple) and misses_target(one.request.changes, one.outcome)
+        ]
 
     def _needs_read(self, record: Record | None) -> bool:
         """True if the write must first read other replicas, because the local `record` may not show the key's current

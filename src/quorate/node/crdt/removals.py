@@ -1,13 +1,15 @@
 """Decides which writes must reach real replicas of their key, not only fallbacks, and how many replicas.
 
 A write replaces only the versions on the nodes that store it. If only fallbacks store a new value, it later becomes a
-sibling of the old one and hides it. But after a removal, or once the new value expires, the old value would reappear.
-So such writes are refused without replicas, unless their context covers the old value.
+sibling of the old one and hides it. It keeps hiding it after it has expired (`Sibling.hides_older`).
+But a removal has nothing to hide the old value with, so it is refused without replicas, unless its context covers that
+value.
 
 One replica that holds the key is enough, so both sides of a partition stay writable. Writes that this replica has not
 received count as concurrent. A replica without the key may have missed the value, so more are then needed (`overlap`).
-If two puts without a context become siblings, the older expires no later than the newer
-(`node.versions.algebra.live_siblings`).
+
+A removal of members, or a collection's new TTL, needs no replica if the reachable nodes hold those members or the key
+(`is_targeted`). So a shopper can take an item out of the cart on the side that has put it in.
 
 Rejected: deleting by timestamp when the replicas return, because a fast clock could then remove later writes.
 """
@@ -18,17 +20,7 @@ from collections.abc import Collection
 from typing import Final
 
 from quorate.dynamo.versions.actor import member_of
-from quorate.node.crdt.changes import (
-    ADOPT,
-    CLEAR,
-    EXCHANGE,
-    ONLY_IF_ABSENT,
-    REMOVE,
-    REMOVE_SEEN,
-    WITHDRAW,
-    Change,
-    keeps_expiry,
-)
+from quorate.node.crdt.changes import ADOPT, CLEAR, EXCHANGE, ONLY_IF_ABSENT, REMOVE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.requests import PutRequest
 
@@ -65,20 +57,25 @@ def _sets_expiry(change: Change) -> bool:
     return change.name == EXPIRY and bool(change.value)
 
 
-def _expires(request: PutRequest) -> bool:
-    """True if `request` replaces the key with a value that has, or may have, its own TTL."""
-    changes = request.changes
-    if not changes:
-        return request.ttl_ms > 0 or request.expiry_ms > 0
-    action = changes[1 if len(changes) > 1 and changes[0] == ONLY_IF_ABSENT else 0].action
-    return action in (CLEAR, EXCHANGE) and (keeps_expiry(changes) or any(map(_sets_expiry, changes)))
+def is_targeted(changes: tuple[Change, ...]) -> bool:
+    """True if `changes` only remove members that they name, or only set the key's TTL."""
+    if len(changes) == 1 and _sets_expiry(changes[0]):
+        return True
+    return all(change.action == REMOVE and change.value is None and not change.conditions for change in changes)
+
+
+def misses_target(changes: tuple[Change, ...], outcomes: tuple[object, ...]) -> bool:
+    """True if the `outcomes` of targeted `changes` show that one of their members, or the key, was not found."""
+    if changes[0].name == EXPIRY:
+        return outcomes == (None,)
+    return outcomes.count(1) < len({change.name for change in changes})
 
 
 def needs_replica(
     request: PutRequest, last_write_wins: bool, members: Collection[int], all_replicas: Collection[int]
 ) -> bool:
     """True if an older value could reappear unless replicas store `request`. `all_replicas` includes every region."""
-    if not is_removal(request) and (last_write_wins or not _expires(request)):
+    if not is_removal(request):
         return False
     if request.changes or request.context is None:
         return True

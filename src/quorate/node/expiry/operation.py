@@ -22,7 +22,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
-from quorate.dynamo.quorum.put_plan import plan_record
+from quorate.dynamo.quorum.put_plan import plan_put, plan_record
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
@@ -87,8 +87,10 @@ class ExpiryOperation:
             node.change_expiry(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
             return
         placement = bucket.placement_of(key)
-        # If this node is not a replica, its own answer comes only from hints. Require one more answer.
-        r = bucket.properties.r_before_write + (not placement.coordinates)
+        r = bucket.properties.r_before_write
+        # If this node is not a replica, its own answer comes only from hints. Require one more answer, unless it stands
+        # in for an unreachable replica.
+        r += not (placement.coordinates or _stands_in(node, bucket, placement, r))
         if lease is not None and lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1
         get = node.new_get(bucket, placement, key, r, self._left_ms())
@@ -108,10 +110,6 @@ class ExpiryOperation:
         if self._request.strings_only and result.collection is not None:
             self._reply(ExpiryResult([], result.collection))
             return
-        only_fallbacks = all(one in get.incomplete for one in get.answers)
-        if self._request.expiry_ms and only_fallbacks:
-            self._reply(lacks_replica(node, placement))
-            return
         if not get.merged or node.view.version != get.version:
             # The ring has changed since the read, and the key may have other replicas now. Start again if time is left.
             if self._left_ms() > 1:
@@ -121,10 +119,17 @@ class ExpiryOperation:
             return
         record = decode_record(get.merged)
         self._result = ExpiryResult(result.siblings, result.collection)
-        if has_names(record.elements):
+        if all(one in get.incomplete for one in get.answers) and self._needs_replica(record):
+            self._reply(lacks_replica(node, placement))
+        elif has_names(record.elements):
             self._change_elements()
         else:
             self._change_strings(get.key, bucket, placement, record)
+
+    def _needs_replica(self, record: Record) -> bool:
+        """True if the change deletes the key, or lets a string expire, which could uncover an older one."""
+        expiry_ms = self._request.expiry_ms
+        return expiry_ms > 0 and (not has_names(record.elements) or expiry_ms <= self._node.ports.clock.wall_ms())
 
     def _change_strings(self, key: bytes, bucket: BucketView, placement: Placement, record: Record) -> None:
         now_ms = self._node.ports.clock.wall_ms()
@@ -155,13 +160,11 @@ class ExpiryOperation:
 
     def _write(self, bucket: BucketView, placement: Placement, key: bytes, body: bytes, result: PutResult) -> None:
         node = self._node
-        kept = (
-            placement.stores
-            and not node.read_only_mode.reason
-            and int.from_bytes(key[:2], "big") not in node.bootstrap.held_back
-        )
+        may_store = not node.read_only_mode.reason and int.from_bytes(key[:2], "big") not in node.bootstrap.held_back
+        kept = may_store and placement.stores
+        as_hint = may_store and not kept and _stands_in(node, bucket, placement, bucket.w)
         strict = bucket.is_strict(placement)
-        plan = plan_record(node.peers, placement, strict, kept)
+        plan = plan_put(node.peers, placement, strict) if as_hint else plan_record(node.peers, placement, strict, kept)
         lacking = plan.lacks(bucket.needed(bucket.w, placement))
         if lacking > 0:
             message = f"a change of the TTL needs {bucket.w} nodes and {bucket.w - lacking} can be reached"
@@ -176,6 +179,9 @@ class ExpiryOperation:
             result,
             self._on_written,
         )
+        if as_hint:
+            operation.start(0, NO_PREVIOUS)
+            return
         if not kept:
             operation.on_written(True)
             operation.on_committed(False)
@@ -202,6 +208,12 @@ class ExpiryOperation:
 
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
+
+
+def _stands_in(node: NodeContext, bucket: BucketView, placement: Placement, quorum: int) -> bool:
+    """True if this node acts as a fallback, because fewer than `quorum` replicas can be reached."""
+    is_allowed = placement.may_act_as_fallback and not bucket.is_strict(placement)
+    return is_allowed and sum(map(node.peers.usable, placement.read_replicas)) < quorum
 
 
 def _as_found(read: ExpiryResult, written: PutResult) -> ExpiryResult:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import cast
+from typing import Final, cast
 
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
@@ -28,11 +28,14 @@ from quorate.node.pages.replica.incremental_writes import select
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
 from quorate.node.path import Path, request_of
-from quorate.node.plain.put import element_coordinator, lacks_replica, witnesses_for
+from quorate.node.plain.put import are_out_of_reach, element_coordinator, lacks_replica, witnesses_for
 from quorate.node.plain.replacing import PlainPut, ReplacingPut, begin_second_round
-from quorate.node.plain.rewrites import as_changes, converted
+from quorate.node.plain.rewrites import as_changes, converted, hiding_older
 from quorate.node.requests import PutRequest
 from quorate.node.retries import ended_retries, repeat_reads, repeats
+
+_HIDING_LEVEL: Final = 10
+"""The feature level from which nodes understand `Sibling.hides_older`."""
 
 
 class PlainPath(Path):
@@ -54,9 +57,9 @@ class PlainPath(Path):
 
     def coordinate_put(self, put: Put) -> None:
         plain, request, node = cast(PlainPut, put), request_of(put), self.node
-        if request.delete or request.ttl_ms > 0 or request.expiry_ms:
-            witnesses = plain.witnesses = witnesses_for(node, request, put.bucket, put.placement, put.key, put.w)
-            if witnesses is not None and not (put.placement.coordinates and witnesses.may_suffice(node)):
+        if request.delete:
+            plain.witnesses = witnesses_for(node, request, put.bucket, put.placement, put.key, put.w)
+            if are_out_of_reach(node, plain.witnesses, put.placement):
                 put.reply(lacks_replica(node, put.placement))
                 return
         if plain.has_caught_up or not self._asks_others_first(plain, request):
@@ -108,7 +111,15 @@ class PlainPath(Path):
             refuse_growth(record, made[1])
         if bucket.converting and not made[4] and not bucket.shows_one:
             return made[0], converted(made[1], node.ports.clock.wall_ms()), made[2], made[3], made[4]
+        if (request.ttl_ms > 0 or request.expiry_ms) and earlier is None and self._must_hide_older(put):
+            return made[0], hiding_older(made[1]), made[2], made[3], made[4]
         return made
+
+    def _must_hide_older(self, put: Put) -> bool:
+        """True if `put` is meant to replace all values, but this node may lack them and the bucket keeps siblings."""
+        if put.placement.coordinates and not self.node.bootstrap.holds_back(put.partition, put.bucket.scheme):
+            return False
+        return put.request.context is None and not put.bucket.shows_one and self.node.view.level >= _HIDING_LEVEL
 
     def _on_error(self, put: Put, error: CallerError | Overloaded | StorageError) -> None:
         """If replacing a large collection needs a long scan, run that scan in steps and then restart the put."""

@@ -46,6 +46,11 @@ def witnesses_for(
     return witnesses_of(node, request, bucket, placement, key, w)
 
 
+def are_out_of_reach(node: NodeContext, witnesses: Witnesses | None, placement: Placement) -> bool:
+    """True if a write needs these `witnesses`, and this node is not a replica or reaches too few others."""
+    return witnesses is not None and not (placement.coordinates and witnesses.may_suffice(node))
+
+
 def lacks_replica(node: NodeContext, placement: Placement) -> Failure:
     """The failure for a put that removes data, if too few of the key's replicas can be reached."""
     return node.load.put_failed(node.peers.failure("unavailable", NEEDS_REPLICA, list(placement.other_read_replicas)))

@@ -1,11 +1,15 @@
-"""Rewrites a put of a whole value if its key holds a collection, or its bucket's `conflicts` is changing."""
+"""Rewrites a put of a whole value if its key holds a collection, its bucket's `conflicts` is changing, or it has a TTL
+and reaches no replica."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.base.errors import Overloaded
 from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.dynamo.versions.record_types import HIDES_OLDER
 from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, Change
 from quorate.node.crdt.elements import EXPIRY
@@ -26,6 +30,13 @@ def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
     return PutRequest(
         request.bucket, request.key, w=request.w, timeout_ms=timeout_ms, strict=request.strict, changes=tuple(changes)
     )
+
+
+def hiding_older(body: bytes) -> bytes:
+    """Mark the only value in the record `body`, so that its expiry uncovers no value that unreachable replicas hold."""
+    record = decode_record(body)
+    siblings = [replace(one, deleted=HIDES_OLDER) for one in record.siblings]
+    return encode_record(replace(record, siblings=siblings)) if len(siblings) == 1 else body
 
 
 def converted(body: bytes, now_ms: int) -> bytes:

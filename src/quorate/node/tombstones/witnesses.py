@@ -1,4 +1,4 @@
-"""Counts the true replicas, as opposed to fallbacks, that have stored a delete or a put with a TTL.
+"""Counts the true replicas, as opposed to fallbacks, that have stored a removal.
 
 If only fallbacks stored such a write, the old value could reappear when the replicas return (`node.crdt.removals`).
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from quorate.base.errors import StorageError
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.context import NodeContext
-from quorate.node.crdt.removals import is_removal, overlap
+from quorate.node.crdt.removals import overlap
 from quorate.node.requests import PutRequest
 from quorate.node.versions.results import got
 
@@ -45,17 +45,12 @@ class Witnesses:
 def witnesses_of(
     node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
-    """The `Witnesses` for a delete or a put with a TTL, or None if the normal write quorum is enough."""
+    """The `Witnesses` for a removal, or None if the normal write quorum is enough."""
     if request.strict or bucket.is_strict(placement):
         return None
-    if is_removal(request):
-        witnesses = Witnesses(node, placement, key, overlap(len(placement.read_replicas), bucket.w, w))
-        if witnesses.may_suffice(node) or not _holds_value(node, key):
-            return witnesses
-        return Witnesses(node, placement, key, 1)
-    # A put with a TTL needs only one true replica, and this node is one, so there is nothing to count.
-    if placement.coordinates and not node.bootstrap.holds_back(key[0] << 8 | key[1], bucket.scheme):
-        return None
+    witnesses = Witnesses(node, placement, key, overlap(len(placement.read_replicas), bucket.w, w))
+    if witnesses.may_suffice(node) or not _holds_value(node, key):
+        return witnesses
     return Witnesses(node, placement, key, 1)
 
 

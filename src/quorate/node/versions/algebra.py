@@ -189,17 +189,22 @@ def _end_together(siblings: list[Sibling]) -> None:
     """Make each *blind* write (one without a context) expire no later than the blind writes after it.
 
     A blind write was meant to replace the older value, so that value must not reappear when the write expires. Writers
-    with a context expect siblings, and their values are left alone. `siblings` are sorted oldest first.
+    with a context expect siblings, so their values end only with a write that has `hides_older`. `siblings` are sorted
+    oldest first.
     """
-    first_to_end: Sibling | None = None
+    ends_blind: Sibling | None = None
+    ends_all: Sibling | None = None
     for place in range(len(siblings) - 1, -1, -1):
         sibling = siblings[place]
-        if sibling.kind == TOMBSTONE or not sibling.kind & BLIND:
+        if sibling.kind == TOMBSTONE:
             continue
-        if first_to_end is not None and not 0 < sibling.expiry_ms <= first_to_end.expiry_ms:
-            siblings[place] = replace(sibling, kind=first_to_end.kind, expiry_ms=first_to_end.expiry_ms)
-        elif sibling.expiry_ms:
-            first_to_end = sibling
+        is_blind = bool(sibling.kind & BLIND)
+        ender = ends_blind if is_blind else ends_all
+        if ender is not None and not 0 < sibling.expiry_ms <= ender.expiry_ms:
+            siblings[place] = sibling = replace(sibling, kind=ender.kind, expiry_ms=ender.expiry_ms)
+        if is_blind and sibling.expiry_ms:
+            ends_blind = sibling
+            ends_all = sibling if sibling.hides_older else ends_all
 
 
 def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Record:

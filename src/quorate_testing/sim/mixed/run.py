@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.membership.regions import regions_of
@@ -27,11 +28,12 @@ from quorate_testing.sim.faults.scene import Occurrence, Scene, Stakes
 from quorate_testing.sim.history import History, Violation
 from quorate_testing.sim.layout import REGIONS, Layout
 from quorate_testing.sim.loop import VirtualLoop
+from quorate_testing.sim.mixed import carts
 from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, Subject
 from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, TYPES, choose_features, count_pairs
 from quorate_testing.sim.mixed.last_moves import Move, draw_moves
 from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Backup, Operator, Stuck
-from quorate_testing.sim.mixed.redis_port import Words
+from quorate_testing.sim.mixed.redis_port import Words, as_in_model
 from quorate_testing.sim.mixed.traffic import KEY, LOOK, Request, Traffic
 from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, explain
 from quorate_testing.sim.observer import Observer
@@ -55,6 +57,9 @@ REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
 PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
 HISTORY_SHOWN: Final = 14
 JUDGED: Final = "keys judged by the model"
+CARTS: Final = "carts on the small side of a partition"
+BETWEEN_SKEWS_MS: Final = 100
+"""After this long, every node's clock has passed the time that any other showed."""
 LAST_MOVES: Final = "moves during the loss of a region"
 
 
@@ -146,6 +151,7 @@ class MixedSimulation:
             self._boot()
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
                 self._round(number)
+            self._shop_in_a_partition()
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
         except Exception as error:
@@ -328,6 +334,47 @@ class MixedSimulation:
         replies: list[Any] = []
         self._clients.call(number, pipeline, replies.extend)
         return replies
+
+    def _shop_in_a_partition(self) -> None:
+        cluster, numbers = self.cluster, self.cluster.present()
+        fits = len(numbers) > 3 and not cluster.layout.regions and "partition" in self.options.faults
+        act = (
+            self._act("s1", "fault", 1.0) if fits and cluster.rings.newest.metadata.level > FEATURE_LEVEL_MIN else None
+        )
+        if act is None:
+            return
+        rng = act.rng
+        self._create(Bucket(carts.BUCKET, (rng.choice(("siblings", "siblings", "lww")),)))
+        tags = [f"{{{rng.below(1_000_000)}}}" for _ in range(carts.TAGS)]
+        replicas = cluster.replicas(cluster.locate(carts.BUCKET.encode(), tags[0].encode()))
+        # The side has as few replicas of the first tag as possible.
+        side = sorted(rng.sample(numbers, len(numbers)), key=replicas.__contains__)[:2]
+        shoppers = [carts.draw_shopper(rng, f"{tag}{number}") for number, tag in enumerate([*tags, *tags[:1] * 3])]
+        self._expect([step for one in shoppers for step in one.before], numbers, rng)
+        self.loop.run_until(self.loop.now_us + 1000 * BETWEEN_SKEWS_MS)
+        for source, target in cluster.network.links:
+            if (source in side) != (target in side):
+                cluster.network.block(source, target)
+        self._wait(lambda: all(self._usable_peers(one) == set(side) - {one} for one in side), "a cut is not noticed")
+        self._expect([step for one in shoppers for step in one.on_the_small_side], side, rng)
+        self._links.heal()
+        self._settle()
+        self.loop.run_until(self.loop.now_us + 1000 * (carts.SESSION_MS + BETWEEN_SKEWS_MS))
+        self._expect([step for one in shoppers for step in one.afterwards], numbers, rng)
+        self._reached[CARTS] = len(shoppers)
+
+    def _usable_peers(self, number: int) -> set[int]:
+        node = self.cluster.machines[number].node
+        return set(filter(node.peers.usable, node.view.other_numbers)) if node else set()
+
+    def _expect(self, steps: carts.Steps, numbers: list[int], rng: SeededRng) -> None:
+        """Send each command to any of these nodes, and compare its reply."""
+        for words, expected in steps:
+            replies = self._call(rng.choice(numbers), [words])
+            self._wait(partial(bool, replies), "a request is never answered")
+            reply = as_in_model(words, replies[0])
+            if reply != expected:
+                self._violations.append(Violation("A", f"{' '.join(words)} at one of {numbers} → {replies[0]!r}"))
 
     def _back_up_or_restore(self, rng: SeededRng) -> None:
         """Merge an earlier backup, which must change nothing, or go on with a new one under another name."""

@@ -52,7 +52,8 @@ NO_TOTALS: Final = commands.Error("ERR no totals")
 _SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _ADDITIONS: Final = frozenset({*_SUMS, "HSET", "SADD", "ZADD", "PFADD"})
 """Their coordinator may write before it has read the other replicas."""
-_REMOVALS: Final = frozenset({"DEL", "KV.DEL", "GETDEL", "HDEL", "SREM", "ZREM"})
+_DELETES: Final = frozenset({"DEL", "KV.DEL", "GETDEL"})
+_REMOVALS: Final = frozenset({"HDEL", "SREM", "ZREM"})
 _PUTS: Final = frozenset({"SET", "KV.PUT", "COPY", "RENAME"})
 """COPY and RENAME write a string with an ordinary put."""
 _REPLACEMENTS: Final = _PUTS | {"DEL", "KV.DEL", "PEXPIREAT", "HSET", "ZADD"}
@@ -294,6 +295,14 @@ def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
     return all(one.overlaps and (must_see(one, other) or must_see(other, one)) for one, other in pairs)
 
 
+def _is_enough_for(operation: Operation, view: State) -> bool:
+    """May fallbacks that know only `view` answer `operation`?"""
+    name, _, *members = operation.commands[0]
+    if name in _REMOVALS:
+        return any(fact.name == members[0] for fact in view.facts)
+    return bool(view.facts) or not operation.reads_only
+
+
 class _GivenUp(Exception):
     pass
 
@@ -526,15 +535,16 @@ class _Search:
         least = reduce(State.merge, [state for other, state in recent if required >> other & 1], State())
         seen = common.merge(least) if least.facts or least.removed else common
         optional = [state for other, state in recent if (self._began_before[number] & ~required) >> other & 1]
-        # Fallbacks know nothing of earlier rounds. They cannot report that a key is missing, nor remove anything.
-        blind = not operation.overlaps and operation.commands[0][0] not in _REMOVALS
+        # Fallbacks know nothing of earlier rounds. They cannot report that a key is missing, and remove only the
+        # members that they hold.
+        blind = not operation.overlaps and operation.commands[0][0] not in _DELETES
         tried = set()
         counts = range(len(optional) + 1)
         for start in (seen, least) if blind else (seen,):
             for count in counts if self._least_first else reversed(counts):
                 for states in combinations(optional, count):
                     view = reduce(State.merge, states, start)
-                    if view not in tried and (view.facts or start is seen or not operation.reads_only):
+                    if view not in tried and (start is seen or _is_enough_for(operation, view)):
                         tried.add(view)
                         yield view
 

@@ -15,6 +15,7 @@ from quorate.node.buckets import bucket_changes, conversion
 from quorate.node.consensus import register_values
 from quorate.node.crdt import events, sketches
 from quorate.node.crdt import operation as element_operation
+from quorate.node.crdt import path as merging_path
 from quorate.node.crdt.arrivals import Arrivals
 from quorate.node.crdt.operation import ElementOperation
 from quorate.node.expiry import kept_expiry, origins
@@ -25,6 +26,7 @@ from quorate.node.membership import metadata, regions
 from quorate.node.membership.plans.succession import with_buckets
 from quorate.node.pages import reset_trees
 from quorate.node.pages.replica.store import PageStore
+from quorate.node.plain import path as plain_path
 from quorate.node.plain import put as plain_put
 from quorate.node.plain import second_round
 from quorate.node.regions.moved_copies import MovedCopy
@@ -258,6 +260,19 @@ def a_range_shows_undecided_values(patches: Patches) -> None:
 )
 def a_delete_needs_no_replica(patches: Patches) -> None:
     patches.replace(plain_put, "needs_replica", lambda *arguments: False)
+
+
+_WITH_CARTS = SimOptions(workload="mixed", features=("hash", "siblings", "fault"), nodes=5, seconds=1)
+
+
+@mutant("Fallbacks refuse to remove an item that they hold.", ("A",), _WITH_CARTS, "it needs five nodes")
+def a_cart_needs_a_replica(patches: Patches) -> None:
+    patches.replace(merging_path, "is_targeted", lambda changes: False)
+
+
+@mutant("A value that only fallbacks took uncovers an older one.", ("A",), _WITH_CARTS, "it needs five nodes")
+def an_expiry_uncovers_an_older_value(patches: Patches) -> None:
+    patches.replace(plain_path, "hiding_older", lambda body: body)
 
 
 @_of_model("A repeat that is too old to recognise is applied again.", "string", "none", "repeat")

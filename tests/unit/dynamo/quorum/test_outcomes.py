@@ -28,8 +28,8 @@ from tests.unit.resp_session import command
     ("write", "removals"),
     [
         ("SET b:k v", ["DEL b:k", "KV.DEL b:k", "GETDEL b:k", "UNLINK b:k", "EXPIRE b:k -1", "PEXPIRE b:k 5"]),
-        ("INCR b:k", ["DEL b:k", "KV.DEL b:k", "PEXPIREAT b:k 1", "GETEX b:k PX 5"]),
-        ("SADD b:k m", ["SREM b:k m", "SPOP b:k", "DEL b:k", "PEXPIRE b:k 5"]),
+        ("INCR b:k", ["DEL b:k", "KV.DEL b:k", "PEXPIREAT b:k 1", "GETEX b:k PXAT 1"]),
+        ("SADD b:k m", ["SREM b:k m", "SPOP b:k", "DEL b:k", "EXPIRE b:k 0"]),
         ("HSET b:k f v", ["HDEL b:k f", "KV.DEL b:k"]),
         ("ZADD b:k 1 m", ["ZREM b:k m", "ZPOPMIN b:k", "ZREMRANGEBYSCORE b:k 0 5"]),
     ],
@@ -39,7 +39,8 @@ def test_fallbacks_accept_writes_and_refuse_removals(conflicts: str, write: str,
     fallback = cluster.others[0]
     cluster.do(fallback, write)
     cluster.stop(*cluster.replicas)
-    assert not isinstance(cluster.do(fallback, write.replace(" 1 ", " 2 ")), Exception) or write.startswith("SADD")
+    of_another_member = write.replace(" m", " n").replace(" f ", " g ")
+    assert not isinstance(cluster.do(fallback, of_another_member), Exception)
     for removal in removals:
         assert str(cluster.do(fallback, removal)).startswith("UNAVAILABLE"), removal
     cluster.resume(*cluster.replicas)
@@ -294,10 +295,9 @@ def test_a_value_that_only_fallbacks_took_does_not_uncover_an_older_one(conflict
     fallback = cluster.others[0]
     cluster.do(fallback, "SET b:k old")
     cluster.stop(*cluster.replicas)
-    refused = str(cluster.do(fallback, write)).startswith("UNAVAILABLE")
-    assert refused == (conflicts == "siblings")
+    assert not isinstance(cluster.do(fallback, write), Exception)
     cluster.resume(*cluster.replicas)
-    assert cluster.do(fallback, "GET b:k") == (b"old" if refused else None)
+    assert cluster.do(fallback, "GET b:k") is None
 
 
 def test_one_replica_is_enough_for_a_put_with_a_lifetime() -> None:

@@ -1,0 +1,55 @@
+"""Check A in a partition: two nodes that are cut off serve shopping carts, whichever replicas they have.
+
+The model allows any refusal, and lets the clocks decide between concurrent TTLs. So these keys have a script with exact
+replies instead: the small side refuses nothing, and no removed item or replaced value returns afterwards.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from quorate_testing.sim.mixed.redis_port import Words
+from quorate_testing.sim.random_streams import SeededRng
+
+BUCKET: Final = "carts"
+TAGS: Final = 4
+SESSION_MS: Final = 500
+
+Steps = list[tuple[Words, Any]]
+"""Commands, each with the reply that it must get."""
+
+_TYPES: Final = (
+    (("HSET", "{}", "1"), "HDEL", "HEXISTS"),
+    (("HINCRBY", "{}", "1"), "HDEL", "HEXISTS"),
+    (("SADD", "{}"), "SREM", "SISMEMBER"),
+)
+_OLD_SESSIONS: Final = (
+    (("SET", "old"), "OK"),
+    (("APPEND", "old"), 3),
+    (("KV.PUT", "old", "CTX", ""), "OK"),
+    (("INCRBY", "7"), 7),
+)
+
+
+class Shopper(NamedTuple):
+    before: Steps
+    on_the_small_side: Steps
+    afterwards: Steps
+
+
+def draw_shopper(rng: SeededRng, name: str) -> Shopper:
+    cart, session = f"{BUCKET}:{name}cart", f"{BUCKET}:{name}session"
+    (add, *arguments), remove, has = rng.choice(_TYPES)
+    (old_session, *old_arguments), reply = rng.choice(_OLD_SESSIONS)
+    is_new = rng.chance(0.3)
+
+    def adding(item: str) -> tuple[Words, Any]:
+        return (add, cart, *[one.format(item) for one in arguments]), 1
+
+    before: Steps = [] if is_new else [adding("milk"), ((old_session, session, *old_arguments), reply)]
+    changes: Steps = [((remove, cart, "eggs"), 1), (("EXPIRE", cart, "3600"), 1), adding("tea")]
+    during: Steps = [adding("eggs"), adding("jam"), *rng.sample(changes, len(changes))]
+    during.append((("SET", session, "new", "PX", str(SESSION_MS)), "OK"))
+    items = {"milk": int(not is_new), "eggs": 0, "jam": 1, "tea": 1}
+    after: Steps = [((has, cart, item), count) for item, count in items.items()]
+    return Shopper(before, during, [*after, (("PERSIST", cart), 1), (("EXISTS", session), 0)])

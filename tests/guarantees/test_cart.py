@@ -1,0 +1,170 @@
+"""The small side of a partition serves a shopping cart, even if it has none of the cart's replicas."""
+
+from __future__ import annotations
+
+from itertools import product
+from typing import Any
+
+import pytest
+
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
+from tests.unit.cluster_client import session_of
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
+from tests.unit.outcome_cluster import KEY, WRITABLE, OutcomeCluster, kind_of
+from tests.unit.resp_session import command
+
+
+class Split(OutcomeCluster):
+    """Five nodes. After `split`, the two in `side` reach only each other."""
+
+    def split(self, replicas: int) -> None:
+        self.side = [*self.others[: 2 - replicas], *self.replicas[:replicas]]
+        self.world.run(100)
+        for one in self.side:
+            for other in set(self.nodes) - set(self.side):
+                self.cut(one, other)
+        self.world.run(3_000)
+
+    def join_sides(self) -> None:
+        self.heal()
+        self.world.run(3_000)
+
+    def everywhere(self, line: str) -> Any:
+        first, *others = [self.do(node, line) for node in self.nodes]
+        assert others == [first] * len(others)
+        return first
+
+
+def is_refused(reply: object) -> bool:
+    return str(reply).startswith("UNAVAILABLE")
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize(
+    ("add", "remove", "count"),
+    [
+        ("HSET b:k {} 1", "HDEL b:k {}", "HLEN b:k"),
+        ("HINCRBY b:k {} 6", "HDEL b:k {}", "HLEN b:k"),
+        ("SADD b:k {}", "SREM b:k {}", "SCARD b:k"),
+        ("ZADD b:k 1 {}", "ZREM b:k {}", "ZCARD b:k"),
+    ],
+)
+def test_a_side_without_replicas_removes_only_what_it_has_added(conflicts, add, remove, count) -> None:
+    cluster = Split(5, conflicts)
+    cluster.do(1, add.format("milk"))
+    cluster.split(0)
+    one, other = cluster.side
+    for item in ("eggs", "tea"):
+        cluster.do(one, add.format(item))
+    for refused in (remove.format("milk"), remove.format("eggs milk"), "DEL b:k"):
+        assert is_refused(cluster.do(other, refused)), refused
+    assert cluster.do(other, remove.format("eggs eggs")) == 1
+    assert cluster.do(one, remove.format("tea")) == 1
+    assert is_refused(cluster.do(one, remove.format("milk"))), "the cart looks empty here"
+    cluster.join_sides()
+    assert cluster.everywhere(count) == 1
+    assert cluster.do(one, remove.format("milk")) == 1
+
+
+def test_a_removal_leaves_the_version_of_an_item_that_only_the_other_side_holds() -> None:
+    cluster = Split(5, "siblings")
+    cluster.do(1, "HINCRBY b:k eggs 2")
+    cluster.split(0)
+    cluster.do(cluster.side[0], "HINCRBY b:k eggs 6")
+    assert cluster.do(cluster.side[0], "HDEL b:k eggs") == 1
+    cluster.join_sides()
+    assert cluster.everywhere("HGET b:k eggs") == b"2"
+
+
+def test_of_removals_that_share_a_write_only_those_that_miss_are_refused() -> None:
+    cluster = Split(5, "siblings")
+    cluster.do(1, "HSET b:k milk 1")
+    cluster.split(0)
+    lines = ["HSET b:k tea 1", "HSET b:k eggs 6", "HDEL b:k milk", "HDEL b:k eggs"]
+    sessions = [session_of(cluster, cluster.side[0]) for _ in lines]
+    for session, line in zip(sessions, lines, strict=True):
+        session.connection.data_received(command(*line.split()))
+    cluster.world.run(500)
+    tea, eggs, without_milk, without_eggs = [session.replies()[0] for session in sessions]
+    assert (tea, eggs, without_eggs) == (1, 1, 1) and is_refused(without_milk)
+    cluster.join_sides()
+    assert cluster.everywhere("HKEYS b:k") == [b"milk", b"tea"]
+
+
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize(
+    "old",
+    [
+        "SET b:k old",
+        "SET b:k old EX 600",
+        "SET b:k old;APPEND b:k er",
+        "APPEND b:k old",
+        "SET b:k old;SET b:k older KEEPTTL",
+        "SET b:k old;GETSET b:k older",
+        "SET b:j old;RENAME b:j b:k",
+        "INCR b:k",
+        "SET b:k 5;INCR b:k",
+        "INCR b:k;EXPIRE b:k 600",
+        "HSET b:k f v",
+        "HSET b:k f v;EXPIRE b:k 600",
+    ],
+)
+def test_a_value_that_expires_does_not_uncover_an_older_one(conflicts: str, old: str) -> None:
+    cluster = Split(5, conflicts)
+    for line in old.split(";"):
+        cluster.do(1, line)
+    cluster.split(0)
+    assert cluster.do(cluster.side[0], "SET b:k new EX 5") == b"OK"
+    cluster.join_sides()
+    assert cluster.everywhere("GET b:k") == b"new"
+    cluster.world.run(3_000)
+    # Where the older TTL is longer, the key may keep it.
+    assert cluster.everywhere("GET b:k") in ((None, b"new") if "600" in old else (None,))
+
+
+def _beside_a_write_with_a_context(cluster: Split, context: Context | None) -> None:
+    cluster.put(1, KEY, b"old", context=EMPTY_CONTEXT)
+    cluster.split(0)
+    assert kind_of(cluster.put(cluster.side[0], KEY, b"new", context=context, ttl_ms=5_000)) == "done"
+    cluster.join_sides()
+    assert cluster.values(1, KEY) == [b"new", b"old"]
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(("context", "left"), [(None, []), (EMPTY_CONTEXT, [b"old"])], ids=["blind", "context"])
+def test_only_a_put_without_a_context_takes_its_siblings_along_for_good(context: Context | None, left) -> None:
+    cluster = Split(5, "siblings", options=OPTIONS)
+    _beside_a_write_with_a_context(cluster, context)
+    cluster.world.run(3_000)
+    assert cluster.values(1, KEY) == left
+    cluster.wait(GRACE_HOURS + 1)
+    collect(cluster)
+    assert cluster.values(1, KEY) == left
+    assert left or cluster.bodies(KEY) == [None] * 3
+
+
+def test_persist_saves_the_siblings_of_a_put_that_no_replica_saw() -> None:
+    cluster = Split(5, "siblings")
+    _beside_a_write_with_a_context(cluster, None)
+    assert cluster.do(1, "PERSIST b:k") == 1
+    cluster.world.run(3_000)
+    assert cluster.values(1, KEY) == [b"new", b"old"]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("is_new", [False, True])
+@pytest.mark.parametrize(("replicas", "write"), [(1, "SET b:k v"), *product((0, 1), ("HSET b:k eggs 6", "INCR b:k"))])
+def test_either_node_of_the_small_side_sets_a_ttl(replicas: int, is_new: bool, write: str) -> None:
+    cluster = Split(5, "siblings")
+    if not is_new:
+        cluster.do(1, write)
+    cluster.split(replicas)
+    if is_new or not replicas:
+        assert is_refused(cluster.do(cluster.side[0], "EXPIRE b:k 50")), "this side cannot know whether the key exists"
+    cluster.do(cluster.side[1], write)
+    for node, seconds in zip(reversed(cluster.side), (500, 50), strict=True):
+        assert cluster.do(node, f"EXPIRE b:k {seconds}") == 1
+    cluster.join_sides()
+    assert all(40 < cluster.do(node, "TTL b:k") <= 50 for node in cluster.nodes)

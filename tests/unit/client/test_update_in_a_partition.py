@@ -1,0 +1,57 @@
+"""`update` with a `merge` function goes on without a read, if its write can only add a sibling."""
+
+import asyncio
+import json
+
+import pytest
+
+from quorate.base.errors import Unavailable
+from tests.unit.client_fakes import FakeCluster
+from tests.unit.client_flavours import connected
+
+SIBLINGS = {"conflicts": "siblings", "strict": False}
+UNCONFIRMED = b"-UNAVAILABLE 1 of 2 replicas answered the read\r\n"
+
+
+def update(flavour: str, properties: dict | None, merge, read_reply: bytes = UNCONFIRMED) -> tuple[object, list]:
+    """The result of an update whose read fails, or its error, and the puts that it has sent."""
+    document = json.dumps(properties).encode()
+    bucket = b"$%d\r\n%b\r\n" % (len(document), document) if properties else b"-UNAVAILABLE not serving\r\n"
+
+    async def main(cluster: FakeCluster) -> object:
+        async with connected(flavour, cluster.seeds, timeout_ms=500) as db:
+            try:
+                return await db.bucket("carts").update("ann", lambda old: [*(old or ()), "eggs"], merge, timeout_ms=200)
+            except Unavailable as error:
+                return error
+
+    with FakeCluster() as cluster:
+        for node in cluster.nodes:
+            node.script = lambda arguments: {b"KV.GET": read_reply, b"KV.BUCKET": bucket}.get(arguments[0])
+        return asyncio.run(main(cluster)), cluster.sent(b"KV.PUT")
+
+
+@pytest.mark.parametrize("flavour", ["sync", "async"])
+def test_an_update_that_cannot_read_writes_a_sibling(flavour: str) -> None:
+    result, (put,) = update(flavour, SIBLINGS, list.__add__)
+    assert result == ["eggs"]
+    assert put[put.index(b"CTX") + 1] == b""
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    ("properties", "merge", "read_reply"),
+    [
+        (SIBLINGS, None, UNCONFIRMED),
+        (SIBLINGS, list.__add__, b"-OVERLOADED retry-after-ms=1000 too many requests\r\n"),
+        (SIBLINGS | {"conflicts": "lww"}, list.__add__, UNCONFIRMED),
+        (SIBLINGS | {"conflicts": "none"}, list.__add__, UNCONFIRMED),
+        (SIBLINGS | {"strict": True}, list.__add__, UNCONFIRMED),
+        (SIBLINGS | {"becomes": {"conflicts": "lww"}}, list.__add__, UNCONFIRMED),
+        (None, list.__add__, UNCONFIRMED),
+    ],
+    ids=["no merge", "overloaded", "lww", "none", "strict", "converting", "unknown bucket"],
+)
+def test_otherwise_it_writes_nothing(properties: dict | None, merge, read_reply: bytes) -> None:
+    result, puts = update("async", properties, merge, read_reply)
+    assert isinstance(result, Unavailable) and not puts
