@@ -142,7 +142,7 @@ def test_only_a_put_without_a_context_takes_its_siblings_along_for_good(context:
     cluster.wait(GRACE_HOURS + 1)
     collect(cluster)
     assert cluster.values(1, KEY) == left
-    assert left or cluster.bodies(KEY) == [None] * 3
+    assert any(cluster.bodies(KEY)) == bool(left)
 
 
 def test_persist_saves_the_siblings_of_a_put_that_no_replica_saw() -> None:
