@@ -25,7 +25,7 @@ from local_nodes import Nodes, cpu_s, say
 
 import quorate.aio
 from quorate.base.errors import QuorateError
-from quorate.server.settings.cache_memory import CACHE_BYTES_MIN
+from quorate.server.configuration import CACHE_BYTES_MIN
 
 NODES = 3
 

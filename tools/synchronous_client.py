@@ -156,8 +156,7 @@ MODULES: Final = {
         added={"Map": MAP_OPERATORS, "Set": SET_OPERATORS, "SortedSet": SORTED_SET_OPERATORS},
     ),
     "synchronous_transactions.py": Differences("Transactions of the synchronous client."),
-    "synchronous_feeds.py": Differences("Change feeds of the synchronous client."),
-    "synchronous_indexes.py": Differences("Secondary indexes of the synchronous client."),
+    "synchronous_indexes.py": Differences("Secondary indexes and change feeds of the synchronous client."),
     "synchronous_locks.py": Differences(
         "Locks of the synchronous client. `policy.leases` has the protocol.",
         replaced={

@@ -30,8 +30,7 @@ from quorate.net.handshake import CANDIDATE, Credentials, Handshake, HandshakeRe
 from quorate.node.membership.messages import Candidacy
 from quorate.node.membership.metadata import of_value
 from quorate.node.requests import ForwardPut, PutRequest
-from quorate.server.directory.data_directory import DataDirectory
-from quorate.server.directory.private_files import OTHERS
+from quorate.server.directory.data_directory import OTHERS, DataDirectory
 from tests.conftest import Cluster as RealCluster
 from tests.conftest import MakeCluster, run_cli
 from tests.peer_cluster import CLUSTER_ID, SeededRng

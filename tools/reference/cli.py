@@ -12,7 +12,7 @@ from typing import Final
 import click
 from tools.reference.markdown import code_list, document, table
 
-from quorate.cli.common.options import node_options
+from quorate.cli.connections.link import node_options
 from quorate.cli.exit_codes import MEANINGS
 from quorate.cli.main import GROUPS, cli
 from quorate.server.configuration import NodeConfiguration

@@ -16,8 +16,7 @@ from typing import Any, TypeVar, overload
 from quorate.base.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set, SortedSet
-from quorate.client.asynchronous_feeds import Changes, set_feed
-from quorate.client.asynchronous_indexes import Index, ask_indexes
+from quorate.client.asynchronous_indexes import Changes, Index, ask_indexes, paged, set_feed
 from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls.asynchronous import AsyncCalls
@@ -326,17 +325,9 @@ class Bucket:
         """Return the seconds until `key` expires: 0 if it never does, and None if it does not exist."""
         return await Lifetime(self._calls, self._name, key).left(timeout_ms)
 
-    async def keys(self, prefix: Key = "", limit: int | None = None) -> AsyncIterator[str]:
+    def keys(self, prefix: Key = "", limit: int | None = None) -> AsyncIterator[str]:
         """Iterate over at most `limit` keys that start with `prefix`. Bytes that are not UTF-8 are escaped."""
-        cursor = ""
-        while True:
-            page, cursor = await self.keys_page(prefix, commands.page_size(limit), cursor)
-            for key in page if limit is None else page[:limit]:
-                yield key
-            if limit is not None:
-                limit -= len(page)
-            if not cursor or (limit is not None and limit <= 0):
-                return
+        return paged(partial(self.keys_page, prefix), limit)
 
     async def keys_page(self, prefix: Key = "", limit: int = 100, cursor: str = "") -> tuple[list[str], str]:
         """Return one page of keys, and the cursor of the next page.
@@ -347,7 +338,7 @@ class Bucket:
         reply = await self._calls.execute(command, self._name, commands.patient_ms(self._calls.timeout_ms))
         return commands.page_of_reply(reply)
 
-    async def range(
+    def range(
         self, prefix: Key, start: Key = "", stop: Key = "", limit: int | None = None, reverse: bool = False
     ) -> AsyncIterator[tuple[str, Got]]:
         """Iterate in order over keys that share a tag, with their values. `prefix` must contain the tag, as in
@@ -356,16 +347,7 @@ class Bucket:
         `start` and `stop` are what follows the prefix: the range includes `start`, and ends before `stop`. With
         `reverse`, the last key comes first. It yields at most `limit` keys.
         """
-        cursor = ""
-        while True:
-            size = commands.page_size(limit)
-            page, cursor = await self.range_page(prefix, start, stop, size, reverse, cursor)
-            for entry in page if limit is None else page[:limit]:
-                yield entry
-            if limit is not None:
-                limit -= len(page)
-            if not cursor or (limit is not None and limit <= 0):
-                return
+        return paged(partial(self.range_page, prefix, start, stop, reverse=reverse), limit)
 
     async def range_page(
         self,

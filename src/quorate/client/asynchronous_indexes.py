@@ -1,19 +1,34 @@
-"""Secondary indexes of the asynchronous client."""
+"""Secondary indexes and change feeds of the asynchronous client."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Coroutine
 from datetime import timedelta
+from functools import partial
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from quorate.base.errors import CallerError
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.values import Codec, Got
 from quorate.client.wire import commands
-from quorate.client.wire.index_commands import Value, hits_of_reply, index_command, query_command
+from quorate.client.wire.index_commands import (
+    Change,
+    Value,
+    changes_command,
+    changes_of_reply,
+    feed_command,
+    hits_of_reply,
+    index_command,
+    query_command,
+)
+from quorate.client.wire.protocol import Command
+from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
 
+T = TypeVar("T")
+Page = tuple[list[T], str]
+"""Entries, and the cursor of the next page."""
 _POLL_S: Final = 0.1
 
 
@@ -48,7 +63,7 @@ class Index:
         """The index's name, field, type, state ("building" or "ready") and progress (0 to 1)."""
         return self._own(await self._ask("LIST"))
 
-    async def query(
+    def query(
         self,
         value: Value | None = None,
         *,
@@ -61,16 +76,7 @@ class Index:
 
         They are ordered by the field, then by key. At most `limit` keys, which are read page by page.
         """
-        cursor = ""
-        while True:
-            size = commands.page_size(limit)
-            page, cursor = await self.page(value, start=start, stop=stop, limit=size, reverse=reverse, cursor=cursor)
-            for entry in page:
-                yield entry
-            if limit is not None:
-                limit -= len(page)
-            if not cursor or (limit is not None and limit <= 0):
-                return
+        return paged(partial(self.page, value, start=start, stop=stop, reverse=reverse), limit)
 
     async def page(
         self,
@@ -98,8 +104,60 @@ class Index:
         raise CallerError(f"the bucket has no index '{self._name}'")
 
 
+async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: int | None) -> AsyncIterator[T]:
+    """Yield at most `limit` entries from the pages that `read_page(limit=, cursor=)` returns."""
+    cursor = ""
+    while True:
+        page, cursor = await read_page(limit=commands.page_size(limit), cursor=cursor)
+        for entry in page[:limit]:
+            yield entry
+        if limit is not None:
+            limit -= len(page)
+        if not cursor or (limit is not None and limit <= 0):
+            return
+
+
 async def ask_indexes(calls: AsyncCalls, action: str, bucket: bytes, *arguments: str) -> list[dict[str, Any]]:
     """Run KV.INDEX, and return the status of each of the bucket's indexes."""
-    command = index_command(action, bucket, *arguments)
+    return list((await _state(calls, index_command(action, bucket, *arguments))).get("indexes", ()))
+
+
+class Changes:
+    """An iterator over the changes of a bucket. Made by `Bucket.changes`."""
+
+    def __init__(self, calls: AsyncCalls, bucket: bytes, codec: Codec | None, cursor: str, follow: bool) -> None:
+        self._calls = calls
+        self._bucket = bucket
+        self._codec = codec
+        self._follow = follow
+        self.cursor = cursor
+        """The position to resume from. Store it after handling a change. Resuming may repeat some changes."""
+
+    async def __aiter__(self) -> AsyncIterator[Change]:
+        repeats = Repeats()
+        while True:
+            command = changes_command(self._bucket, self.cursor)
+            reply = await self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))
+            changes, cursor, more = changes_of_reply(reply, self._codec, repeats)
+            for change in changes:
+                if change is changes[-1]:
+                    self.cursor = cursor
+                yield change
+            self.cursor = cursor
+            if not more:
+                if not self._follow:
+                    return
+                await asyncio.sleep(POLL_MS / 1000)
+
+
+async def set_feed(calls: AsyncCalls, bucket: bytes, on: bool) -> None:
+    """Turn a feed on or off, and wait while it lists the bucket's keys."""
+    state = await _state(calls, feed_command(bucket, on))
+    while state.get("feed") == "building":
+        await asyncio.sleep(POLL_MS / 1000)
+        state = await _state(calls, index_command("LIST", bucket))
+
+
+async def _state(calls: AsyncCalls, command: Command) -> dict[str, Any]:
     reply = await calls.execute(command, b"", commands.patient_ms(calls.timeout_ms))
-    return list(commands.object_of_reply(command, reply).get("indexes", ()))
+    return commands.object_of_reply(command, reply)

@@ -18,8 +18,7 @@ from quorate.client.connections.tls import without_scheme
 from quorate.client.policy.leases import Lease
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.synchronous_collections import Counter, Lifetime, Map, Set, SortedSet
-from quorate.client.synchronous_feeds import Changes, set_feed
-from quorate.client.synchronous_indexes import Index, ask_indexes
+from quorate.client.synchronous_indexes import Changes, Index, ask_indexes, paged, set_feed
 from quorate.client.synchronous_locks import Lock
 from quorate.client.synchronous_transactions import Function, run_transaction
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
@@ -324,14 +323,7 @@ class Bucket:
 
     def keys(self, prefix: Key = "", limit: int | None = None) -> Iterator[str]:
         """Iterate over at most `limit` keys that start with `prefix`. Bytes that are not UTF-8 are escaped."""
-        cursor = ""
-        while True:
-            page, cursor = self.keys_page(prefix, commands.page_size(limit), cursor)
-            yield from page if limit is None else page[:limit]
-            if limit is not None:
-                limit -= len(page)
-            if not cursor or (limit is not None and limit <= 0):
-                return
+        return paged(partial(self.keys_page, prefix), limit)
 
     def keys_page(self, prefix: Key = "", limit: int = 100, cursor: str = "") -> tuple[list[str], str]:
         """Return one page of keys, and the cursor of the next page.
@@ -351,15 +343,7 @@ class Bucket:
         `start` and `stop` are what follows the prefix: the range includes `start`, and ends before `stop`. With
         `reverse`, the last key comes first. It yields at most `limit` keys.
         """
-        cursor = ""
-        while True:
-            size = commands.page_size(limit)
-            page, cursor = self.range_page(prefix, start, stop, size, reverse, cursor)
-            yield from page if limit is None else page[:limit]
-            if limit is not None:
-                limit -= len(page)
-            if not cursor or (limit is not None and limit <= 0):
-                return
+        return paged(partial(self.range_page, prefix, start, stop, reverse=reverse), limit)
 
     def range_page(
         self,

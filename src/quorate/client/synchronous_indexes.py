@@ -1,19 +1,34 @@
 # Generated from asynchronous_indexes.py by `make client`. Do not edit.
-"""Secondary indexes of the synchronous client."""
+"""Secondary indexes and change feeds of the synchronous client."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
+from functools import partial
 from time import monotonic, sleep
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from quorate.base.errors import CallerError
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.values import Codec, Got
 from quorate.client.wire import commands
-from quorate.client.wire.index_commands import Value, hits_of_reply, index_command, query_command
+from quorate.client.wire.index_commands import (
+    Change,
+    Value,
+    changes_command,
+    changes_of_reply,
+    feed_command,
+    hits_of_reply,
+    index_command,
+    query_command,
+)
+from quorate.client.wire.protocol import Command
+from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
 
+T = TypeVar("T")
+Page = tuple[list[T], str]
+"""Entries, and the cursor of the next page."""
 _POLL_S: Final = 0.1
 
 
@@ -59,15 +74,7 @@ class Index:
 
         They are ordered by the field, then by key. At most `limit` keys, which are read page by page.
         """
-        cursor = ""
-        while True:
-            size = commands.page_size(limit)
-            page, cursor = self.page(value, start=start, stop=stop, limit=size, reverse=reverse, cursor=cursor)
-            yield from page
-            if limit is not None:
-                limit -= len(page)
-            if not cursor or (limit is not None and limit <= 0):
-                return
+        return paged(partial(self.page, value, start=start, stop=stop, reverse=reverse), limit)
 
     def page(
         self,
@@ -95,8 +102,59 @@ class Index:
         raise CallerError(f"the bucket has no index '{self._name}'")
 
 
+def paged(read_page: Callable[..., Page[T]], limit: int | None) -> Iterator[T]:
+    """Yield at most `limit` entries from the pages that `read_page(limit=, cursor=)` returns."""
+    cursor = ""
+    while True:
+        page, cursor = read_page(limit=commands.page_size(limit), cursor=cursor)
+        yield from page[:limit]
+        if limit is not None:
+            limit -= len(page)
+        if not cursor or (limit is not None and limit <= 0):
+            return
+
+
 def ask_indexes(calls: SyncCalls, action: str, bucket: bytes, *arguments: str) -> list[dict[str, Any]]:
     """Run KV.INDEX, and return the status of each of the bucket's indexes."""
-    command = index_command(action, bucket, *arguments)
+    return list((_state(calls, index_command(action, bucket, *arguments))).get("indexes", ()))
+
+
+class Changes:
+    """An iterator over the changes of a bucket. Made by `Bucket.changes`."""
+
+    def __init__(self, calls: SyncCalls, bucket: bytes, codec: Codec | None, cursor: str, follow: bool) -> None:
+        self._calls = calls
+        self._bucket = bucket
+        self._codec = codec
+        self._follow = follow
+        self.cursor = cursor
+        """The position to resume from. Store it after handling a change. Resuming may repeat some changes."""
+
+    def __iter__(self) -> Iterator[Change]:
+        repeats = Repeats()
+        while True:
+            command = changes_command(self._bucket, self.cursor)
+            reply = self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))
+            changes, cursor, more = changes_of_reply(reply, self._codec, repeats)
+            for change in changes:
+                if change is changes[-1]:
+                    self.cursor = cursor
+                yield change
+            self.cursor = cursor
+            if not more:
+                if not self._follow:
+                    return
+                sleep(POLL_MS / 1000)
+
+
+def set_feed(calls: SyncCalls, bucket: bytes, on: bool) -> None:
+    """Turn a feed on or off, and wait while it lists the bucket's keys."""
+    state = _state(calls, feed_command(bucket, on))
+    while state.get("feed") == "building":
+        sleep(POLL_MS / 1000)
+        state = _state(calls, index_command("LIST", bucket))
+
+
+def _state(calls: SyncCalls, command: Command) -> dict[str, Any]:
     reply = calls.execute(command, b"", commands.patient_ms(calls.timeout_ms))
-    return list(commands.object_of_reply(command, reply).get("indexes", ()))
+    return commands.object_of_reply(command, reply)

@@ -15,7 +15,7 @@ import tomllib
 import unicodedata
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -25,6 +25,7 @@ from quorate.base.limits import (
     KIB,
     MEMBER_WEIGHT_MAX,
     MEMBERS_MAX,
+    MIB,
     REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
     SLOTS,
@@ -38,7 +39,6 @@ from quorate.base.saved_text import saved_text
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import is_loopback, is_wildcard, parse_address
-from quorate.server.settings.cache_memory import CACHE_BYTES_MIN
 
 EngineName = Literal["rocksdb", "memory"]
 
@@ -49,6 +49,11 @@ GRACE_MIN_S = 5
 GRACE_MAX_S = 366 * 86_400
 REQUEST_TIMEOUT_SETTING_MAX_MS = REQUEST_TIMEOUT_MAX_MS // 2
 """The highest allowed `request_timeout_ms`. It is half of the absolute limit, because large writes get extra time."""
+CACHE_BYTES_MIN: Final = 24 * MIB
+CACHE_BYTES_DEFAULT_MIN: Final = 96 * MIB
+CACHE_BYTES_DEFAULT_MAX: Final = 768 * MIB
+SHARE: Final = 24
+"""By default, the caches get this fraction of the memory (1/24), so three nodes on one machine use an eighth."""
 
 
 class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -364,3 +369,20 @@ def _check_labels(configuration: NodeConfiguration) -> None:
         raise StartupError(f"weight must be from 1 to {MEMBER_WEIGHT_MAX}; got {configuration.weight}")
     if not 0 <= configuration.workers <= WORKERS_MAX:
         raise StartupError(f"a host has from 1 to {WORKERS_MAX} workers; got {configuration.workers}")
+
+
+class CacheBytes(NamedTuple):
+    """The size limit of each cache, in bytes. Both grow only as needed.
+
+    The record cache holds decoded records, which is fastest but takes the most memory. RocksDB's block cache holds many
+    more small records. Anything else is read from the operating system's page cache.
+    """
+
+    records: int
+    blocks: int
+
+
+def cache_bytes(wanted: int, memory: int) -> CacheBytes:
+    """Divide `wanted` bytes among the caches. If `wanted` is 0, derive the total from the machine's `memory`."""
+    total = wanted or min(CACHE_BYTES_DEFAULT_MAX, max(CACHE_BYTES_DEFAULT_MIN, memory // SHARE))
+    return CacheBytes(records=total // 3, blocks=total - total // 3)

@@ -60,27 +60,20 @@ from quorate.node.membership.plans.losses import listed
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.server.backups.service import BackupService
-from quorate.server.cluster.cluster_secrets import SecretsInUse, credentials_of
 from quorate.server.cluster.identity import Standing, establish, identify, refuse_retired
 from quorate.server.cluster.joining import check_membership, wait_to_be_joined
-from quorate.server.cluster.ring_copy import RingCopy
-from quorate.server.configuration import NodeConfiguration
-from quorate.server.directory.data_directory import DataDirectory, Retirement
-from quorate.server.directory.newer_data import refuse_newer
-from quorate.server.directory.private_files import keep_private
+from quorate.server.cluster.ring_followers import RingCopy, SecretsInUse, credentials_of
+from quorate.server.configuration import NodeConfiguration, cache_bytes
+from quorate.server.directory.data_directory import DataDirectory, Retirement, keep_private, refuse_newer
 from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
-from quorate.server.network.client_ports import BACKLOG, Port, bind, open_port
-from quorate.server.network.draining import drain
+from quorate.server.network.client_ports import BACKLOG, Port, bind, drain, open_port
 from quorate.server.network.logins import make_logins
-from quorate.server.runtime.compactor import Compactor
-from quorate.server.runtime.first_connections import wait_for_peers
+from quorate.server.runtime.compactor import Compactor, follow_backlog
 from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
 from quorate.server.runtime.recorder import LoopLag, Recorder
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
-from quorate.server.runtime.watched_node import WatchedNode
-from quorate.server.runtime.write_backlog import follow_backlog
-from quorate.server.settings.cache_memory import cache_bytes
+from quorate.server.runtime.watched_node import WatchedNode, wait_for_peers
 from quorate.server.settings.own_addresses import settle_addresses
 from quorate.server.settings.reloading import Reloading
 

@@ -12,8 +12,8 @@ import msgspec
 from click.core import ParameterSource
 
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS, VALUE_BYTES_MAX_DEFAULT
-from quorate.cli.common.durations import Duration
-from quorate.cli.common.options import bucket_bytes, node_options
+from quorate.cli.common.options import Duration, bucket_bytes
+from quorate.cli.connections.link import node_options
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.exit_codes import ERROR, OK
 from quorate_testing.bench import ycsb
@@ -139,7 +139,7 @@ def _number(
     help=f"YCSB: set this property of the bucket first.  [default: lww for {YCSB_BUCKET}; otherwise unchanged]",
 )
 @node_options
-def run_command(node: str, password: str | None, as_json: bool, output: Path | None, **options: Any) -> int:
+def run_command(cluster: tuple[str, str | None], as_json: bool, output: Path | None, **options: Any) -> int:
     """Measure throughput and latency of a running cluster.
 
     Writes every key once, then runs each workload and prints its operations per second and latency percentiles. Errors
@@ -164,8 +164,8 @@ def run_command(node: str, password: str | None, as_json: bool, output: Path | N
     options |= {"value_bytes": None} if in_fields else {"fields": None, "field_bytes": None}
     if output and not options["windows"]:
         options["windows"] = OUTPUT_WINDOW_S
-    cluster = Cluster(node, password, options["timeout_ms"], bucket_bytes(options["bucket"]), tls_context())
-    properties = bucket_properties(cluster, options["conflicts"]) if output or options["conflicts"] else {}
+    target = Cluster(*cluster, options["timeout_ms"], bucket_bytes(options["bucket"]), tls_context())
+    properties = bucket_properties(target, options["conflicts"]) if output or options["conflicts"] else {}
     file = ResultsFile(output, _for_the_file(options, given), properties) if output else None
     load = Load(
         **{
@@ -177,7 +177,7 @@ def run_command(node: str, password: str | None, as_json: bool, output: Path | N
     )
     printer = _Printer(as_json, "windows" in given, file)
     try:
-        run_phases(cluster, load, options["processes"], _phases(options), printer.show)
+        run_phases(target, load, options["processes"], _phases(options), printer.show)
     finally:
         if file:
             file.write()

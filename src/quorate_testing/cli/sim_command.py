@@ -16,7 +16,7 @@ import msgspec
 from quorate._compiled import run_upon_sources
 from quorate.base.errors import CallerError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
-from quorate.cli.common.durations import Duration
+from quorate.cli.common.options import Duration
 from quorate.cli.output.tables import show_table, table_of
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell

@@ -205,7 +205,7 @@ def test_a_metadata_file_is_replaced_as_a_whole_or_not_at_all(
     with pytest.raises(OSError, match="No space"):
         json_files.write_document(path, {"ring": "of one"})
     monkeypatch.undo()
-    assert json_files.read_document(path, "the ring", "") == {"ring": "of three"}
+    assert json_files.read_as(path, dict, "the ring", "") == {"ring": "of three"}
 
 
 # --- A node notices that its data directory is gone.

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import PAGES_KEPT_MS, PAGES_STAGED_MS
-from quorate.cli.recovery.merged_buckets import Sources
+from quorate.cli.recovery.restore_checks import Sources
 from quorate.cli.recovery.write_hold import buckets_to_hold
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.actor import make_actor

@@ -23,7 +23,7 @@ from quorate.server.cluster.cluster_file import (
     write_cluster_file,
 )
 from quorate.server.cluster.identity import establish, identify
-from quorate.server.cluster.ring_copy import RingCopy
+from quorate.server.cluster.ring_followers import RingCopy
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from tests.guarantees.support.clusters import add_members

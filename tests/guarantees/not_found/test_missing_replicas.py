@@ -12,7 +12,7 @@ from quorate.dynamo.quorum.messages import ForwardGet, HintedRead, Read
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.node.store import Admin, KeysPage, KeysRequest, MembershipChange
-from quorate.server.runtime.first_connections import awaited_peers, wait_for_peers
+from quorate.server.runtime.watched_node import awaited_peers, wait_for_peers
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import always_writable
 from tests.planted_bugs import caught

@@ -16,6 +16,7 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.cli.common import retry
 from quorate.cli.common.retry import Patience
+from quorate.cli.connections.bulk_client import BucketSource
 from quorate.cli.import_export import importer
 from quorate.cli.import_export.export_format import Value, read_line, write_line
 from quorate.cli.import_export.exporter import Exporter, lines_in_parts
@@ -155,7 +156,9 @@ ORDERS = list(permutations((1, 2, 3)))
 
 def exported(cluster: SmallCluster) -> dict[bytes, list[bytes]]:
     async def export() -> list[bytes]:
-        return [line async for line in Exporter(access_with(Calls(cluster, (1,))).source(b"b"), Patience()).lines()]
+        return [
+            line async for line in Exporter(BucketSource(access_with(Calls(cluster, (1,))), b"b"), Patience()).lines()
+        ]
 
     rows = dict(map(read_line, asyncio.run(export())))
     return {key: [value.data for value in values] for key, values in rows.items()}

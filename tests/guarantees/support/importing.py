@@ -12,7 +12,7 @@ from typing import Any, cast
 import pytest
 
 from quorate.cli.common.retry import Patience
-from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
+from quorate.cli.connections.bulk_client import BucketSink, BucketSource, ClusterAccess
 from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export import importer
 from quorate.cli.import_export.export_format import Value, write_line
@@ -98,7 +98,7 @@ class ImportCluster(RedisCluster):
 
     def export(self) -> bytes:
         async def lines() -> bytes:
-            source = access_with(Calls(self, (1, 2))).source(b"b")
+            source = BucketSource(access_with(Calls(self, (1, 2))), b"b")
             return b"".join([line async for line in Exporter(source, Patience()).lines()])
 
         return asyncio.run(lines())

@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 from quorate.base.limits import BACKUP_PAUSE_LEASE_MS
 from quorate.base.read_only import Cause
 from quorate.cli.connections import bulk_client
-from quorate.cli.import_export import whole_export
+from quorate.cli.import_export import exporter
 from quorate.cli.import_export.commands import export_command
 from quorate.client.wire.protocol import Command
 from quorate.node.consensus.messages import RegisterAccept
@@ -430,7 +430,7 @@ def export(monkeypatch: pytest.MonkeyPatch, properties: dict[str, str], *argumen
         def close(self) -> None: ...
 
     monkeypatch.setattr(bulk_client, "AsyncCalls", lambda *_: Calls())
-    monkeypatch.setattr(whole_export, "Link", lambda *_: Link())
+    monkeypatch.setattr(exporter, "Link", lambda *_: Link())
     return CliRunner().invoke(export_command, ["b", *arguments])
 
 

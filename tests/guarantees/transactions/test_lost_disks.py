@@ -14,7 +14,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, canonical_name, slot_of_name
 from quorate.base.ports import Space
 from quorate.cli.inspection.problems import problems_of
-from quorate.cli.recovery.partial_restore import with_trace
+from quorate.cli.recovery.restore_checks import with_trace
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.node import Node
 from quorate.node.store import Admin, BucketEpochStep, MembershipChange

@@ -8,7 +8,7 @@ import click
 import pytest
 
 from quorate import __version__
-from quorate.cli.common.durations import Duration
+from quorate.cli.common.options import Duration
 from quorate.cli.main import run
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.cli.common.retry import Patience
-from quorate.cli.data.load_blocks import LoadBlocks
+from quorate.cli.data.bucket_load import LoadBlocks
 from quorate.cli.import_export.export_format import Value
 from quorate.cli.import_export.rows import Row
 from quorate.client.wire.protocol import Command

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import Unavailable
-from quorate.cli.common import confirmation
+from quorate.cli.common import options
 from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.cli.membership import changes
@@ -21,7 +21,7 @@ from tests.unit.cli.scripted_cluster import CLUSTER_ID, JOIN, Cluster, bulk, cal
 def terminal(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """A terminal at which the answers in the list are given."""
     answers: list[str] = []
-    monkeypatch.setattr(confirmation, "check_answerable", lambda yes, as_json: None)
+    monkeypatch.setattr(options, "check_answerable", lambda yes, as_json: None)
     monkeypatch.setattr(changes, "check_answerable", lambda yes, as_json: None)
     monkeypatch.setattr("quorate.cli.membership.force.check_answerable", lambda yes, as_json: None)
     monkeypatch.setattr("click.termui.visible_prompt_func", lambda prompt: answers.pop(0))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.cli.membership.descriptions import PlanProgress, is_granted, waits_of
+from quorate.cli.membership.transfers import PlanProgress, is_granted, waits_of
 from tests.unit.cli.scripted_cluster import JOIN, under_way
 
 

@@ -14,12 +14,17 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import storage_key
 from quorate.base.options import NodeOptions
 from quorate.cli.recovery import restore
-from quorate.cli.recovery.merged_buckets import LeftOut, Sources, check_deletes_are_known, check_no_bucket_returns
-from quorate.cli.recovery.partial_restore import PartialRestore
+from quorate.cli.recovery.restore_checks import (
+    LeftOut,
+    PartialRestore,
+    Sources,
+    check_deletes_are_known,
+    check_no_bucket_returns,
+)
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.node.transactions.traces import ANY, WRITTEN
 from quorate.server.backups.parts import Backup, Part
-from quorate.server.backups.verification import BUCKETS_LISTED_MAX
+from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster

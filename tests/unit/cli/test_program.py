@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.common.program_name import program_name
+from quorate.cli.nodes.supervisor import program_name
 
 
 @pytest.fixture

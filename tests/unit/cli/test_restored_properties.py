@@ -11,6 +11,7 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.cli.connections import cluster_link
 from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.connections.link import Cluster as Address
 from quorate.cli.recovery.restored_properties import restore_properties, set_after_swap
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from tests.unit.cli.scripted_cluster import bulk
@@ -103,7 +104,7 @@ def test_a_replace_shortens_lifetimes_only_after_the_swap(cluster: Cluster) -> N
     with ClusterLink(cluster.address, None) as link:
         later = restore_properties(table, b"", b"", False, link, keeps_keys=lambda bucket: True, replaces=True)
     assert cluster.table.buckets == {b"short": BucketSettings(conflicts="siblings"), b"long": BucketSettings(ttl=0)}
-    set_after_swap(later, cluster.address, None)
+    set_after_swap(later, Address(cluster.address, None))
     assert cluster.table.buckets == table.buckets
 
 

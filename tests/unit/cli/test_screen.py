@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.cli.main import run
-from quorate.cli.output.short_names import common_end, shortened
+from quorate.cli.output.hosts import common_end, shortened
 from tests.sampling import examples
 from tests.unit.cli.scripted_node import ScriptedNode
 

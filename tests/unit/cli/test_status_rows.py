@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.cli.inspection.status_rows import COLUMNS, hosts_of, status_row
+from quorate.cli.inspection.status import COLUMNS, hosts_of, status_row
 from quorate.cli.output.hosts import addresses_text
 
 

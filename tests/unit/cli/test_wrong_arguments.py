@@ -8,7 +8,7 @@ import socket
 import click
 import pytest
 
-from quorate.cli.common.paths import LocalPath
+from quorate.cli.common.options import LocalPath
 from quorate.cli.common.s3 import PathOrS3
 from quorate.cli.import_export.export_files import written
 from quorate.cli.main import COMMANDS, cli, run

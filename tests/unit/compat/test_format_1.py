@@ -13,7 +13,7 @@ import pytest
 
 from quorate.base.errors import NewerFormat
 from quorate.cli.import_export.export_format import Value, marked, write_line
-from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
+from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import open_rows
 from quorate.compat.format_1.records import converted_record
 from quorate.compat.format_1.ring import converted_ring, founding_ring
@@ -199,4 +199,6 @@ def test_an_import_that_the_first_release_began_is_resumed(tmp_path):
     position = {"offset": len(OLD_LINE), "line": 1}
     write_document(path, {"run": "r", "fingerprint": former, "bucket": "b", "key_field": "id", **position})
     wanted = Progress("b", "id", fingerprint(source), 0, 0, "cluster")
-    assert Journal.open(path, tmp_path / "rejects", wanted, False, fingerprint_of_format_1(source)).progress.line == 1
+    assert (
+        Journal.open(path, tmp_path / "rejects", wanted, False, fingerprint(source, format_1=True)).progress.line == 1
+    )

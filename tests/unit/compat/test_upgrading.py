@@ -54,7 +54,7 @@ from quorate.server.cluster.cluster_file import (
 from quorate.server.cluster.detaching import detach
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
-from quorate.server.directory.json_files import read_document, write_document
+from quorate.server.directory.json_files import read_as, write_document
 from quorate.server.process import run_node
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import unpack
@@ -178,7 +178,7 @@ def test_nodes_with_different_rings_and_files_derive_the_same_secrets(tmp_path):
     first = format_1.directory(tmp_path / "n1", [ledger(ring(version=1))])
     second = format_1.directory(tmp_path / "n2", [ledger(ring(version=5))], number=2)
     given = tmp_path / "cluster.json"
-    write_document(given, {**read_document(second / "cluster.json", "", ""), "secret": "AB" * 16})
+    write_document(given, {**read_as(second / "cluster.json", dict, "", ""), "secret": "AB" * 16})
     upgrade(first, secret="ab" * 16)
     upgrade(second, cluster=str(given))
     rings = [ledger_in(first).ring, ledger_in(second).ring]
@@ -357,7 +357,7 @@ def make_newer(path, what):
         database.create_column_family("pages", Options(raw_mode=True))
         database.close()
     else:
-        write_document(path / what, read_document(path / what, "", ""), FEATURE_LEVEL_MAX + 1)
+        write_document(path / what, read_as(path / what, dict, "", ""), FEATURE_LEVEL_MAX + 1)
 
 
 @pytest.mark.extended

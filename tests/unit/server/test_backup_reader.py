@@ -20,10 +20,9 @@ from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
 from quorate.node.pages.layout import unpaged
 from quorate.node.transactions.traces import ANY, Traces
-from quorate.server.backups import verification
+from quorate.server.backups import reader as reader_module
 from quorate.server.backups.parts import chosen_backup, verify
-from quorate.server.backups.reader import BackupReader
-from quorate.server.backups.verification import read_records
+from quorate.server.backups.reader import BackupReader, read_records
 from quorate.storage.envelope import digest_of, pack
 from tests.unit.paged_cluster import busy_hash, entries_of, pages_of
 from tests.unit.server.backup_nodes import IDS, Node, metadata
@@ -136,7 +135,7 @@ def test_what_verifies_is_read_whole(
 @pytest.mark.parametrize(("limit", "code", "names"), [(100, 1, ["b:a"]), (1_000, 5, [])])
 def test_verify_fails_for_a_record_that_no_restore_can_load(nodes, monkeypatch, limit, code, names):
     """One of three parts is missing, which alone gives exit code 5."""
-    monkeypatch.setattr(verification, "RESTORE_RECORD_BYTES_MAX", limit)
+    monkeypatch.setattr(reader_module, "RESTORE_RECORD_BYTES_MAX", limit)
     for node in nodes:
         store(node, A, body(1, bytes(200)))
         store(node, B, body(1))

@@ -9,7 +9,7 @@ import pytest
 
 from quorate._platform import control_group_limits, memory_bytes
 from quorate.base.limits import MIB
-from quorate.server.settings.cache_memory import CacheBytes, cache_bytes
+from quorate.server.configuration import CacheBytes, cache_bytes
 
 GIB = 1024 * MIB
 

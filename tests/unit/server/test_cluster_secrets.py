@@ -14,7 +14,7 @@ from quorate.node.membership.create import create_ring
 from quorate.node.membership.metadata import ClusterMetadata, of_another_cluster, of_value, to_value, without_secrets
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.secrets import ClusterSecret, id_of_key
-from quorate.server.cluster.cluster_secrets import SecretsInUse, credentials_of
+from quorate.server.cluster.ring_followers import SecretsInUse, credentials_of
 from tests.peer_cluster import CLUSTER_ID, make_member
 
 OLD, NEW = ClusterSecret("an old secret of the cluster", "0a" * 32), ClusterSecret("0b" * 32, "0c" * 32)

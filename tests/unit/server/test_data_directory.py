@@ -380,7 +380,7 @@ def test_a_full_disk_at_any_step_leaves_the_old_document(
     with pytest.raises(OSError, match="No space"):
         json_files.write_document(path, {"generation": 2})
     monkeypatch.undo()
-    assert json_files.read_document(path, "it", "") == {"generation": 1}
+    assert json_files.read_as(path, dict, "it", "") == {"generation": 1}
     assert [entry.name for entry in tmp_path.iterdir()] == ["document.json"]
 
 
@@ -407,7 +407,7 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(os, "write", lambda descriptor, body: write(descriptor, bytes(body)[:3]))
     json_files.write_document(tmp_path / "d", {"text": "long enough for several writes"})
     monkeypatch.undo()
-    assert json_files.read_document(tmp_path / "d", "it", "") == {"text": "long enough for several writes"}
+    assert json_files.read_as(tmp_path / "d", dict, "it", "") == {"text": "long enough for several writes"}
 
 
 def test_a_cluster_file_that_others_could_read_is_closed_again(tmp_path: Path) -> None:

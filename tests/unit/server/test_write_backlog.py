@@ -11,7 +11,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.requests import PutRequest
 from quorate.node.restore.write_holds import WAIT_MS_MAX
-from quorate.server.runtime.write_backlog import READ_ONLY_AT, SLOW_DOWN_AT, limit_writes
+from quorate.server.runtime.compactor import READ_ONLY_AT, SLOW_DOWN_AT, limit_writes
 from tests.guarantees.support.damage import quick_folder
 from tests.unit.small_cluster import SmallCluster
 

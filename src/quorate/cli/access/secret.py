@@ -13,11 +13,9 @@ from typing import Any
 import click
 
 from quorate.base.errors import StartupError
-from quorate.cli.common.confirmation import check_answerable, yes_option
-from quorate.cli.common.durations import Duration
-from quorate.cli.common.options import json_option, node_options
-from quorate.cli.common.paths import LocalPath
+from quorate.cli.common.options import Duration, LocalPath, check_answerable, json_option, yes_option
 from quorate.cli.connections.cluster_link import POLL_INTERVAL_S, ClusterLink, pause
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import show_document, show_line
 
@@ -70,7 +68,7 @@ def show_command(data: Path, as_json: bool) -> None:
 )
 @yes_option
 @node_options
-def rotate_command(now: bool, timeout_s: int, yes: bool, node: str, password: str | None, as_json: bool) -> int:
+def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_json: bool) -> int:
     """Replace the cluster secret and the members' key while the cluster runs.
 
     First all members accept a new secret beside the old one, then they drop the old one. No connection is closed. If
@@ -86,7 +84,7 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, node: str, password: st
     """
     if now:
         check_answerable(yes, as_json)
-    with ClusterLink(node, password) as link:
+    with ClusterLink(*cluster) as link:
         link.learn_members()
         document = link.question("KV.SECRET", "BEGIN", write=True)
         document = _wait(link, document, 0 if now else timeout_s)

@@ -18,9 +18,8 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable
 from quorate.base.saved_text import saved_text
-from quorate.cli.common.options import node_options
-from quorate.cli.common.paths import LocalPath
-from quorate.cli.connections.link import Link
+from quorate.cli.common.options import LocalPath
+from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document
 from quorate.node.users.users import SALT_BYTES, UserChange, check_password, hash_random, hash_slowly
 from quorate.server.directory.json_files import reason
@@ -50,10 +49,9 @@ def user_command() -> None:
 
 @user_command.command("list", epilog="\b\nExample:\n  quorate user list --json")
 @node_options
-def list_command(node: str, password: str | None, as_json: bool) -> None:
+def list_command(cluster: Cluster, as_json: bool) -> None:
     """List users and their rights."""
-    with Link(node, password) as link:
-        show_document(link.document("KV.USERS"), as_json, _print_all)
+    show_document(cluster.document("KV.USERS"), as_json, _print_all)
 
 
 @user_command.command(
@@ -76,8 +74,7 @@ def set_command(
     admin: bool | None,
     password_file: Path | None,
     ask: bool,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> None:
     """Add the user NAME, or change the rights of one.
@@ -88,14 +85,14 @@ def set_command(
     also for open connections.
     """
     change = UserChange(_buckets(read), _buckets(write), admin)
-    with Link(node, password) as link:
+    with cluster.link() as link:
         if name in link.document("KV.USERS"):
             if ask or password_file:
                 raise CallerError(f"user '{name}' exists. To change the password, run `quorate user password {name}`")
             link.document("KV.USER", "SET", name, msgspec.json.encode(change), write=True)
             return
         _set_password(link, name, change, _new_password(name, password_file, ask), as_json)
-    if password is None:
+    if cluster.password is None:
         click.echo(
             "warning: this cluster has no password, so clients that do not log in have every right. Set `password` in"
             " the configuration of the nodes",
@@ -116,8 +113,7 @@ def password_command(
     drop_old: bool,
     password_file: Path | None,
     ask: bool,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> None:
     """Change the password of the user NAME, in two steps.
@@ -125,7 +121,7 @@ def password_command(
     The first step adds a new password, and the old one stays valid. Once all clients use the new one, --drop-old ends
     the old one, and closes connections that still use it.
     """
-    with Link(node, password) as link:
+    with cluster.link() as link:
         if drop_old:
             link.document("KV.USER", "SET", name, msgspec.json.encode(UserChange(drop_old=True)), write=True)
             return
@@ -142,14 +138,13 @@ def password_command(
 @user_command.command("access-key", epilog="\b\nExample:\n  export $(quorate user access-key shop)")
 @click.argument("name")
 @node_options
-def access_key_command(name: str, node: str, password: str | None, as_json: bool) -> None:
+def access_key_command(name: str, cluster: Cluster, as_json: bool) -> None:
     """Show the access key with which the user NAME signs requests to DynamoDB's API.
 
     Each password has its own key, which is valid as long as the password. This shows the key of the newest one.
     `quorate secret rotate` replaces all keys.
     """
-    with Link(node, password) as link:
-        show_document(link.document("KV.USER", "ACCESSKEY", name), as_json, _print_access_key)
+    show_document(cluster.document("KV.USER", "ACCESSKEY", name), as_json, _print_access_key)
 
 
 def _print_access_key(document: dict[str, Any]) -> None:
@@ -159,10 +154,9 @@ def _print_access_key(document: dict[str, Any]) -> None:
 @user_command.command("delete", epilog="\b\nExample:\n  quorate user delete shop")
 @click.argument("name")
 @node_options
-def delete_command(name: str, node: str, password: str | None, as_json: bool) -> None:
+def delete_command(name: str, cluster: Cluster, as_json: bool) -> None:
     """Delete the user NAME, and close its connections."""
-    with Link(node, password) as link:
-        link.document("KV.USER", "DELETE", name, write=True)
+    cluster.document("KV.USER", "DELETE", name, write=True)
 
 
 def _buckets(given: tuple[str, ...]) -> list[str] | None:

@@ -1,56 +1,32 @@
-"""Options that many commands share, and the conversion of command-line arguments to bytes."""
+"""Options, argument types and confirmation prompts that many commands share."""
 
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable
-from functools import wraps
-from typing import Any, TypeVar, cast
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, Final, NoReturn, TypeVar
 
 import click
 
-from quorate.base.errors import CallerError, Forbidden
+from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.cli.connections.tls import tls_options
-from quorate.client.wire.credentials import credentials
-from quorate.node.users.users import DEFAULT_USER, NO_ADMIN
+from quorate.cli.exit_codes import ERROR
+from quorate.node.users.users import DEFAULT_USER
 
-NODE_DEFAULT = "127.0.0.1:7401"
 F = TypeVar("F", bound=Callable[..., Any])
+_REMOTE = re.compile(r"[A-Za-z0-9][\w+.:-]+:/|[\w.-]+@[\w.-]+:")
+"""Matches URLs, and the remote paths of scp, rsync and rclone: s3://bucket, host:/path, user@host:path."""
+_UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
+_TERM: Final = r"([0-9]{1,12}(?:\.[0-9]{1,6})?)([smhdw])"
 
 
 def json_option(function: F) -> F:
     return click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")(function)
-
-
-def node_options(function: F) -> F:
-    """Add the options of every command that talks to a running node: --node, --user, --password, --tls and --json."""
-
-    @wraps(function)
-    def command(*arguments: Any, user: str | None, password: str | None, **options: Any) -> Any:
-        if user and password is None and sys.stdin.isatty():
-            password = click.prompt(f"Password of {user}", hide_input=True, err=True)
-        try:
-            return function(*arguments, password=credentials(user, password), **options)
-        except Forbidden as error:
-            raise _in_terms_of_this_command(error) from None
-
-    found: Any = tls_options(json_option(command))
-    found = click.option(
-        "--password", envvar="QUORATE_PASSWORD", help="Password of the cluster, or of --user.  [env: QUORATE_PASSWORD]"
-    )(found)
-    found = click.option("--user", envvar="QUORATE_USER", help="User.  [env: QUORATE_USER; default: default]")(found)
-    found = click.option(
-        "--node",
-        envvar="QUORATE_NODE",
-        default=NODE_DEFAULT,
-        metavar="HOST:CLIENTPORT,…",
-        help="Any node of the cluster. If you name several, the first that answers is used."
-        f"  [env: QUORATE_NODE; default: {NODE_DEFAULT}]",
-    )(found)
-    return cast(F, found)
 
 
 def cluster_password_option(function: F) -> F:
@@ -73,15 +49,6 @@ def cluster_password_option(function: F) -> F:
         callback=checked,
         help="Password for clients; stored with the cluster.  [env: QUORATE_PASSWORD]",
     )(function)
-
-
-def _in_terms_of_this_command(error: Forbidden) -> Forbidden:
-    """Reword a permission error to name the `quorate` command that the user ran, instead of the request that it
-    sent."""
-    user, no_admin, _ = str(error).partition(NO_ADMIN)
-    if not no_admin:
-        return error
-    return Forbidden(f"`{click.get_current_context().command_path}` needs admin rights, which {user} does not have")
 
 
 def timeout_option(function: F) -> F:
@@ -116,3 +83,99 @@ def write_bytes(body: bytes) -> None:
     else:
         binary.write(body)
         binary.flush()
+
+
+class LocalPath(click.Path):
+    """A `Path` on a file system. A URL is refused, or `s3://backups` would become a local folder named `s3:`."""
+
+    refusal = "URLs and remote paths are not supported"
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**{"path_type": Path, **options})
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if isinstance(value, str) and _REMOTE.match(value):
+            # The value is not shown, because a URL can contain a password.
+            self.fail(
+                f"{self.refusal}. Name a path on a local or mounted file system, and copy the files with another "
+                "tool. If this is a local name, begin it with ./",
+                param,
+                ctx,
+            )
+        if isinstance(value, str) and value.endswith("/") and not self.dir_okay:  # `Path` would drop the slash.
+            self.fail(f"{value!r} names a folder. Name a file", param, ctx)
+        return super().convert(value, param, ctx)
+
+
+def is_same_file(first: Path, second: Path) -> bool:
+    """True if both paths name one file, also through links, or will do so once it exists."""
+    try:
+        return first.samefile(second)
+    except OSError:
+        return os.path.realpath(first) == os.path.realpath(second)
+
+
+def in_seconds(text: str) -> str:
+    """Convert a duration with units to a number of seconds. Return any other text unchanged."""
+    if not re.fullmatch(f"(?:{_TERM})+", text):
+        return text
+    seconds = sum((Decimal(number) * _UNIT_SECONDS[unit] for number, unit in re.findall(_TERM, text)), Decimal())
+    return f"{seconds.normalize():f}"
+
+
+class Duration(click.ParamType):  # type: ignore[type-arg]  # Older versions of click have no type argument.
+    """An option that takes a duration. `seconds` is the type that converts and checks the number of seconds."""
+
+    name = "duration"
+
+    def __init__(self, seconds: Any = click.INT) -> None:
+        self._seconds = seconds
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            return self._seconds.convert(in_seconds(value) if isinstance(value, str) else value, param, ctx)
+        except click.BadParameter as error:
+            self.fail(f"{error.message} Give seconds, or a duration such as 90s, 15m, 1h30m or 7d.", param, ctx)
+
+
+def yes_option(function: F) -> F:
+    return click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")(function)
+
+
+def even_if_running_option(function: F) -> F:
+    return click.option("--even-if-running", is_flag=True, help="Continue even if the node still answers.")(function)
+
+
+def remedy_options(function: F) -> F:
+    """Add the options with which an operator accepts a risk of removing nodes (the fields of `Remedy`)."""
+    function = click.option(
+        "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could remain half-applied."
+    )(function)
+    return click.option(
+        "--delete-bucket",
+        "delete_buckets",
+        multiple=True,
+        metavar="BUCKET",
+        help="Delete all keys of BUCKET, in which transactions could remain half-applied. Repeatable.",
+    )(function)
+
+
+def check_answerable(yes: bool, as_json: bool) -> None:
+    """Raise `UsageError` if the command needs confirmation and cannot ask. Call it before contacting the cluster."""
+    if yes:
+        return
+    if as_json:
+        raise click.UsageError("--json needs --yes, because it cannot ask for confirmation")
+    if not sys.stdin.isatty():
+        raise click.UsageError("there is no terminal to ask for confirmation. Add --yes")
+
+
+def confirm(question: str) -> None:
+    """Ask `question`, and end the command unless the answer is yes."""
+    if not click.confirm(question, err=True):
+        end_unchanged()
+
+
+def end_unchanged() -> NoReturn:
+    click.echo("nothing was changed", err=True)
+    raise click.exceptions.Exit(ERROR)

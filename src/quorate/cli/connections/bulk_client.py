@@ -11,7 +11,6 @@ from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unava
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.import_export.export_format import Value, read_value
-from quorate.cli.import_export.exporter import Stored
 from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
@@ -67,20 +66,10 @@ class ClusterAccess:
     def bucket(self, name: bytes) -> Bucket:
         return Bucket(self.calls, name, None)
 
-    def source(self, name: bytes) -> BucketSource:
-        return BucketSource(self, name)
-
     def addresses(self) -> list[str]:
         """Return the addresses from the command line, followed by those of the members."""
         members = self.calls.member_addresses()
         return list(dict.fromkeys([*[one.strip() for one in self._node.split(",")], *members]))
-
-    async def part(self, bucket: bytes, key: bytes, cursor: bytes) -> list[Any]:
-        """Read the part of a large collection that begins at `cursor`, with KV.GETPART."""
-        command = _command(b"KV.GETPART", bucket, key, list, cursor, b"LIFETIMES")
-        with old_nodes_refused():
-            reply: list[Any] = await self.calls.execute(command, bucket, None)
-        return reply
 
 
 def _command(verb: bytes, bucket: bytes, key: bytes, expects: type, *arguments: bytes) -> Command:
@@ -107,11 +96,16 @@ class BucketSource:
     async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]:
         return await self._access.bucket(self._bucket).keys_page(prefix, limit, cursor)
 
-    async def get(self, key: str) -> Stored:
+    async def get(self, key: str) -> list[Value]:
         command = _extended(commands.get_command(self._bucket, key, None), b"LIFETIMES")
         with old_nodes_refused():
-            context, rows, *_ = await self._access.calls.execute(command, self._bucket, None)
-        return Stored(context, [read_value(data, content_type, *rest) for data, content_type, _, *rest in rows])
+            _, rows, *_ = await self._access.calls.execute(command, self._bucket, None)
+        return [read_value(data, content_type, *rest) for data, content_type, _, *rest in rows]
+
+    async def part(self, key: bytes, cursor: bytes) -> list[Any]:
+        command = _command(b"KV.GETPART", self._bucket, key, list, cursor, b"LIFETIMES")
+        with old_nodes_refused():
+            return list(await self._access.calls.execute(command, self._bucket, None) or ())
 
 
 class BucketSink:

@@ -10,21 +10,28 @@ from __future__ import annotations
 
 import json
 import socket
+import sys
 import time
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Container, Iterator, Sequence
+from functools import wraps
+from typing import Any, NamedTuple, cast
+
+import click
 
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, Overloaded, PeerError, QuorateError, Unavailable
 from quorate.base.keyspace import DEFAULT_BUCKET
-from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.cli.connections.tls import encrypted
+from quorate.base.limits import LIST_PAGE_KEYS_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.cli.common.options import F, json_option
+from quorate.cli.connections.tls import encrypted, tls_options
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
-from quorate.client.wire.credentials import login_arguments
+from quorate.client.wire.credentials import credentials, login_arguments
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, encode, failure_of_error
+from quorate.node.users.users import NO_ADMIN
 from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import parse_address
 
+NODE_DEFAULT = "127.0.0.1:7401"
 CONNECT_TIMEOUT_S = 5.0
 REPLY_TIMEOUT_S = REQUEST_TIMEOUT_MAX_MS / 1000 + 5.0
 """How long to wait for a reply. It exceeds every deadline of a node, so it only expires if the node hangs."""
@@ -153,6 +160,19 @@ class Link:
         """Send one command, and decode its JSON reply. Raises the same errors as `command`."""
         return json.loads(self.command(*arguments, write=write))
 
+    def pages(self, command: Sequence[bytes | str | int], limit: int | None = None) -> Iterator[tuple[list[Any], bool]]:
+        """Yield each page of the listing `command`, and whether more may follow, up to `limit` entries in all."""
+        cursor = b""
+        while limit != 0:
+            size = min(limit or LIST_PAGE_KEYS_MAX, LIST_PAGE_KEYS_MAX)
+            following, entries, *_ = self.command(*command, "LIMIT", size, *([b"CURSOR", cursor] if cursor else []))
+            yield entries, bool(following)
+            if not following:
+                return
+            if following == cursor:
+                raise CallerError("the node repeats a page; it may run another version")
+            cursor, limit = following, limit and max(0, limit - len(entries))
+
     def close(self) -> None:
         if self._connection is not None:
             self._connection.socket.close()
@@ -163,6 +183,74 @@ class Link:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class Cluster(NamedTuple):
+    """How a command reaches its cluster: the addresses of --node, and the credentials."""
+
+    node: str
+    password: str | None
+
+    def link(self, reply_timeout_s: float = REPLY_TIMEOUT_S, patience_ms: float | None = None) -> Link:
+        return Link(self.node, self.password, reply_timeout_s, patience_ms)
+
+    def document(self, *arguments: bytes | str | int, write: bool = False) -> Any:
+        """Send one command on a connection of its own, and decode its JSON reply."""
+        with self.link() as link:
+            return link.document(*arguments, write=write)
+
+    def at(self, member: dict[str, Any]) -> Cluster:
+        """Return the same cluster, reached through `member` only."""
+        return self._replace(node=member["client_address"])
+
+    def job(self, start: Sequence[bytes | str], running: Container[str]) -> Iterator[dict[str, Any]]:
+        """Send `start`, and yield the states of that job until one is not `running`. The node paces its replies."""
+        with self.link() as link:
+            found = link.document(*start)
+            while found["state"] in running:
+                yield found
+                found = link.document(start[0], "STATUS")
+            yield found
+
+
+def node_options(function: F) -> F:
+    """Add the options of every command that talks to a running node: --node, --user, --password, --tls and --json.
+
+    The command receives `cluster` and `as_json`.
+    """
+
+    @wraps(function)
+    def command(*arguments: Any, node: str, user: str | None, password: str | None, **options: Any) -> Any:
+        if user and password is None and sys.stdin.isatty():
+            password = click.prompt(f"Password of {user}", hide_input=True, err=True)
+        try:
+            return function(*arguments, cluster=Cluster(node, credentials(user, password)), **options)
+        except Forbidden as error:
+            raise _in_terms_of_this_command(error) from None
+
+    found: Any = tls_options(json_option(command))
+    found = click.option(
+        "--password", envvar="QUORATE_PASSWORD", help="Password of the cluster, or of --user.  [env: QUORATE_PASSWORD]"
+    )(found)
+    found = click.option("--user", envvar="QUORATE_USER", help="User.  [env: QUORATE_USER; default: default]")(found)
+    found = click.option(
+        "--node",
+        envvar="QUORATE_NODE",
+        default=NODE_DEFAULT,
+        metavar="HOST:CLIENTPORT,…",
+        help="Any node of the cluster. If you name several, the first that answers is used."
+        f"  [env: QUORATE_NODE; default: {NODE_DEFAULT}]",
+    )(found)
+    return cast(F, found)
+
+
+def _in_terms_of_this_command(error: Forbidden) -> Forbidden:
+    """Reword a permission error to name the `quorate` command that the user ran, instead of the request that it
+    sent."""
+    user, no_admin, _ = str(error).partition(NO_ADMIN)
+    if not no_admin:
+        return error
+    return Forbidden(f"`{click.get_current_context().command_path}` needs admin rights, which {user} does not have")
 
 
 def reply_error(text: str) -> QuorateError:

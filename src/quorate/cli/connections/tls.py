@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from quorate.base.errors import CallerError, Unavailable
-from quorate.cli.common.paths import LocalPath
+from quorate.cli.common.options import LocalPath
 
 if TYPE_CHECKING:
     from ssl import SSLContext  # Importing `ssl` would double the time of `quorate get`.

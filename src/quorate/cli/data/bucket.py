@@ -15,16 +15,13 @@ import click
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.cli.common.bucket_names import may_hold_keys
-from quorate.cli.common.confirmation import yes_option
-from quorate.cli.common.durations import in_seconds
-from quorate.cli.common.options import bucket_bytes, node_options
+from quorate.cli.common.options import bucket_bytes, confirm, in_seconds, yes_option
 from quorate.cli.connections.cluster_link import ClusterLink
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.data.bucket_epochs import delete_command, prune_command, rollback_command
 from quorate.cli.data.bucket_load import load_command
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.cli.membership.descriptions import plan_text, quorum_text
-from quorate.cli.membership.transfers import watch_plan
+from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
 from quorate.cli.output.tables import printable_document, show_document, size_text
 from quorate.dynamo.ring.buckets import ALL_REGIONS, EACH, FOLLOW, BucketSettings
 from quorate.node.membership.plans.succession import UNDER_WAY
@@ -74,12 +71,12 @@ for _command in (delete_command, load_command, rollback_command, prune_command):
 
 @bucket_command.command("list", epilog="\b\nExample:\n  quorate bucket list --json")
 @node_options
-def list_command(node: str, password: str | None, as_json: bool) -> None:
+def list_command(cluster: Cluster, as_json: bool) -> None:
     """List the buckets that hold keys or have properties.
 
     The numbers of keys and bytes are estimates for one copy, before compression.
     """
-    with Link(node, password) as link:
+    with cluster.link() as link:
         configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
         sizes = _sizes(link)
     defaults.pop("becomes", None)
@@ -111,10 +108,9 @@ def _sizes(link: Link) -> dict[str, dict[str, int]]:
 @click.argument("bucket", required=False)
 @defaults_option
 @node_options
-def show_command(bucket: str | None, defaults: bool, node: str, password: str | None, as_json: bool) -> None:
+def show_command(bucket: str | None, defaults: bool, cluster: Cluster, as_json: bool) -> None:
     """Show the properties of BUCKET."""
-    with Link(node, password) as link:
-        show_document(link.document(*_about(bucket, defaults)), as_json, _print)
+    show_document(cluster.document(*_about(bucket, defaults)), as_json, _print)
 
 
 @bucket_command.command(
@@ -130,7 +126,7 @@ def show_command(bucket: str | None, defaults: bool, node: str, password: str | 
 @yes_option
 @node_options
 def set_command(
-    arguments: tuple[str, ...], defaults: bool, no_wait: bool, yes: bool, node: str, password: str | None, as_json: bool
+    arguments: tuple[str, ...], defaults: bool, no_wait: bool, yes: bool, cluster: Cluster, as_json: bool
 ) -> int:
     """Change properties of BUCKET, or with --defaults of all buckets that do not set them.
 
@@ -155,7 +151,7 @@ def set_command(
     Changing conflicts needs every member. On a terminal, the command asks before it drops siblings.
     """
     bucket, properties = _parsed(arguments, defaults)
-    with ClusterLink(node, password) as link:
+    with ClusterLink(*cluster) as link:
         asked = _about(bucket, defaults)
         if not (yes or as_json) and sys.stdin.isatty():
             _confirm_dropping_siblings(link, bucket, properties)
@@ -213,9 +209,7 @@ def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties
         return
     where = "buckets that follow the defaults" if bucket is None else f"bucket '{bucket}'"
     click.echo(f"In {where}, each key keeps only its latest sibling. The others are dropped for good.", err=True)
-    if not click.confirm("Continue?", err=True):
-        click.echo("nothing was changed", err=True)
-        raise click.exceptions.Exit(ERROR)
+    confirm("Continue?")
 
 
 def _about(bucket: str | None, defaults: bool) -> list[bytes | str]:

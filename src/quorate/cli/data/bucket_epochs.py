@@ -1,19 +1,61 @@
-"""`bucket delete`, `rollback` and `prune`. Each is one change of the ring, whatever the size of the bucket."""
+"""`bucket delete`, `rollback` and `prune`. Each is one change of the ring, whatever the size of the bucket.
+
+`replacing` swaps all keys of a bucket in the same way, for `bucket load` and `restore --replace`.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
 import click
 
+from quorate.base.errors import QuorateError
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.cli.common.bucket_names import warn_if_unknown
-from quorate.cli.common.confirmation import check_answerable, yes_option
-from quorate.cli.common.options import bucket_bytes, node_options
-from quorate.cli.connections.link import Link
-from quorate.cli.connections.staging import force_option, warn_of_unreached
-from quorate.cli.exit_codes import ERROR
+from quorate.cli.common.options import bucket_bytes, check_answerable, confirm, yes_option
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document
 
+_COMMIT_PATIENCE_MS: Final = 300_000
+"""How long to retry the swap. It can take minutes, because other regions may still be receiving the data."""
+
+force_option = click.option(
+    "--force",
+    is_flag=True,
+    help="Go ahead even if unreachable members could acknowledge writes, and lose them.",
+)
 all_option = click.option("--all", "every", is_flag=True, help="All buckets, as after `restore --replace`.")
+
+
+@contextmanager
+def replacing(bucket: bytes, cluster: Cluster, force: bool = False) -> Iterator[int]:
+    """Yield the id of a new, empty epoch of `bucket`. It becomes live if the block succeeds, and is dropped otherwise.
+
+    An empty `bucket` stands for all buckets.
+    """
+
+    def step(action: str, *arguments: int, patience_ms: float | None = None) -> Any:
+        with cluster.link(patience_ms=patience_ms) as link:
+            return link.document("KV.SWAP", action, bucket, *arguments, *["FORCE"] * force, write=True)
+
+    staged = step("STAGE")["staged"]
+    try:
+        yield staged
+    except BaseException:
+        with suppress(QuorateError):  # If this cleanup fails, the next load drops the staged epoch.
+            step("CANCEL", staged)
+        raise
+    warn_of_unreached(step("COMMIT", staged, patience_ms=_COMMIT_PATIENCE_MS))
+
+
+def warn_of_unreached(decision: dict[str, Any]) -> None:
+    if names := ", ".join(decision.get("unreached", ())):
+        click.echo(
+            f"warning: not reached: {names}. A node that is cut off shows the old keys until it reconnects",
+            err=True,
+        )
 
 
 @click.command("delete", epilog="\b\nExample:\n  quorate bucket delete carts --yes")
@@ -21,15 +63,15 @@ all_option = click.option("--all", "every", is_flag=True, help="All buckets, as 
 @force_option
 @yes_option
 @node_options
-def delete_command(bucket: str, force: bool, yes: bool, node: str, password: str | None, as_json: bool) -> None:
+def delete_command(bucket: str, force: bool, yes: bool, cluster: Cluster, as_json: bool) -> None:
     """Delete all keys of BUCKET.
 
     This takes the same time for any size, needs a majority of the members, and cannot be rolled back. The bucket keeps
     its properties. Nodes free the disk space in the background. An empty bucket gives a warning, and exit code 0.
     """
     name = bucket_bytes(bucket)
-    _confirm(f"Delete all keys of bucket '{bucket}'?", name, node, password, yes, as_json)
-    _decide(["KV.DROP", name, *["FORCE"] * force], f"deleted all keys of {bucket}", node, password, as_json)
+    _confirm(f"Delete all keys of bucket '{bucket}'?", name, cluster, yes, as_json)
+    _decide(["KV.DROP", name, *["FORCE"] * force], f"deleted all keys of {bucket}", cluster, as_json)
 
 
 @click.command("rollback", epilog="\b\nExamples:\n  quorate bucket rollback prices\n  quorate bucket rollback --all")
@@ -37,15 +79,13 @@ def delete_command(bucket: str, force: bool, yes: bool, node: str, password: str
 @all_option
 @force_option
 @node_options
-def rollback_command(
-    bucket: str | None, every: bool, force: bool, node: str, password: str | None, as_json: bool
-) -> None:
+def rollback_command(bucket: str | None, every: bool, force: bool, cluster: Cluster, as_json: bool) -> None:
     """Return BUCKET to the keys that it had before the last swap.
 
     `bucket load` and `restore --replace` swap. The keys that are live now are kept, so a second rollback undoes this.
     """
     command: list[bytes | str] = ["KV.SWAP", "ROLLBACK", _name(bucket, every), *["FORCE"] * force]
-    _decide(command, f"rolled back {bucket or 'all buckets'}", node, password, as_json)
+    _decide(command, f"rolled back {bucket or 'all buckets'}", cluster, as_json)
 
 
 @click.command("prune", epilog="\b\nExample:\n  quorate bucket prune prices --yes")
@@ -53,12 +93,12 @@ def rollback_command(
 @all_option
 @yes_option
 @node_options
-def prune_command(bucket: str | None, every: bool, yes: bool, node: str, password: str | None, as_json: bool) -> None:
+def prune_command(bucket: str | None, every: bool, yes: bool, cluster: Cluster, as_json: bool) -> None:
     """Free the space of the keys that BUCKET keeps for a rollback."""
     name = _name(bucket, every)
     command: list[bytes | str] = ["KV.SWAP", "PRUNE", name]
-    _confirm("A rollback will no longer be possible. Continue?", name, node, password, yes, as_json)
-    _decide(command, f"deleted the previous keys of {bucket or 'all buckets'}", node, password, as_json)
+    _confirm("A rollback will no longer be possible. Continue?", name, cluster, yes, as_json)
+    _decide(command, f"deleted the previous keys of {bucket or 'all buckets'}", cluster, as_json)
 
 
 def _name(bucket: str | None, every: bool) -> bytes:
@@ -67,19 +107,17 @@ def _name(bucket: str | None, every: bool) -> bytes:
     return ALL_BUCKETS if bucket is None else bucket_bytes(bucket)
 
 
-def _confirm(question: str, bucket: bytes, node: str, password: str | None, yes: bool, as_json: bool) -> None:
+def _confirm(question: str, bucket: bytes, cluster: Cluster, yes: bool, as_json: bool) -> None:
     check_answerable(yes, as_json)
     if bucket != ALL_BUCKETS:
-        with Link(node, password) as link:
+        with cluster.link() as link:
             warn_if_unknown(link, bucket)
-    if not (yes or click.confirm(question, err=True)):
-        click.echo("nothing was changed", err=True)
-        raise click.exceptions.Exit(ERROR)
+    if not yes:
+        confirm(question)
 
 
-def _decide(command: list[bytes | str], text: str, node: str, password: str | None, as_json: bool) -> None:
-    with Link(node, password) as link:
-        decision = link.document(*command, write=True)
+def _decide(command: list[bytes | str], text: str, cluster: Cluster, as_json: bool) -> None:
+    decision = cluster.document(*command, write=True)
     if command[1] != "PRUNE":
         warn_of_unreached(decision)
     show_document(decision, as_json, lambda _: click.echo(text))

@@ -11,12 +11,11 @@ import click
 from quorate.base.errors import CallerError
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.bucket_names import warn_if_unknown
-from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
-from quorate.cli.common.paths import LocalPath
-from quorate.cli.connections.link import Link
+from quorate.cli.common.options import LocalPath, bucket_bytes, write_bytes
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import show_document
-from quorate.client.wire.feed_commands import unrepeated
+from quorate.client.wire.index_commands import unrepeated
 from quorate.node.indexes.feed_protocol import NOW, POLL_MS, WAIT_MS_MAX, Repeats
 
 PATIENCE_MS = 10_000
@@ -27,13 +26,13 @@ PATIENCE_MS = 10_000
 @click.argument("action", type=click.Choice(["on", "off", "show"]))
 @click.argument("bucket")
 @node_options
-def feed_command(action: str, bucket: str, node: str, password: str | None, as_json: bool) -> None:
+def feed_command(action: str, bucket: str, cluster: Cluster, as_json: bool) -> None:
     """Turn the change feed of BUCKET on or off, or show its state.
 
     `on` waits until the feed has listed the existing keys. `off` makes all its cursors invalid.
     """
     name = bucket_bytes(bucket)
-    with Link(node, password) as link:
+    with cluster.link() as link:
         if action == "off":
             warn_if_unknown(link, name)
         if action != "show":
@@ -57,7 +56,7 @@ def feed_command(action: str, bucket: str, node: str, password: str | None, as_j
 @click.option("--once", is_flag=True, help="Stop when all changes so far are printed.")
 @node_options
 def watch_command(
-    bucket: str, every: bool, cursor_file: Path | None, once: bool, node: str, password: str | None, as_json: bool
+    bucket: str, every: bool, cursor_file: Path | None, once: bool, cluster: Cluster, as_json: bool
 ) -> None:
     """Print the keys of BUCKET as they change.
 
@@ -67,7 +66,7 @@ def watch_command(
     command: list[bytes | str | int] = ["KV.CHANGES", bucket_bytes(bucket), "LIMIT", LIST_PAGE_KEYS_MAX, "CURSOR"]
     cursor, repeats, more = _stored(cursor_file) or (b"" if every else NOW.encode()), Repeats(), True
     wait: list[str | int] = [] if once else ["WAIT", WAIT_MS_MAX]
-    with Link(node, password, patience_ms=PATIENCE_MS) as link:
+    with cluster.link(patience_ms=PATIENCE_MS) as link:
         while more or not once:
             time.sleep(0 if more else POLL_MS / 1000)
             try:

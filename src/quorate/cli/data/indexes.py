@@ -8,10 +8,9 @@ from typing import Any
 import click
 
 from quorate.base.errors import CallerError, Unavailable
-from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.bucket_names import warn_if_unknown
-from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
-from quorate.cli.connections.link import Link
+from quorate.cli.common.options import bucket_bytes, write_bytes
+from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table, shown, table_of
 
@@ -43,7 +42,7 @@ def index_command() -> None:
 @click.option("--no-wait", is_flag=True, help="Do not wait until the existing keys are indexed.")
 @node_options
 def create_command(
-    bucket: str, name: str, field: str | None, kind: str, no_wait: bool, node: str, password: str | None, as_json: bool
+    bucket: str, name: str, field: str | None, kind: str, no_wait: bool, cluster: Cluster, as_json: bool
 ) -> None:
     """Create the index NAME on FIELD, which is NAME by default.
 
@@ -51,10 +50,9 @@ def create_command(
     keys in the background, while clients keep writing.
     """
     stored = bucket_bytes(bucket)
-    with Link(node, password) as link:
+    with cluster.link() as link:
         warn_if_unknown(link, stored)
-        arguments = [_bytes(name), _bytes(name if field is None else field), _bytes(kind)]
-        document = link.document("KV.INDEX", "CREATE", stored, *arguments, write=True)
+        document = link.document("KV.INDEX", "CREATE", stored, name, name if field is None else field, kind, write=True)
         if not no_wait:
             with progress_bar(1, time_left=True) as show:
                 while (index := _named(document, name))["state"] != "ready":
@@ -68,22 +66,22 @@ def create_command(
 @click.argument("bucket")
 @click.argument("name")
 @node_options
-def drop_command(bucket: str, name: str, node: str, password: str | None, as_json: bool) -> None:
+def drop_command(bucket: str, name: str, cluster: Cluster, as_json: bool) -> None:
     """Drop the index NAME. The keys stay."""
     stored = bucket_bytes(bucket)
-    with Link(node, password) as link:
+    with cluster.link() as link:
         _named(link.document("KV.INDEX", "LIST", stored), name)
-        show_document(link.document("KV.INDEX", "DROP", stored, _bytes(name), write=True), as_json, _print)
+        show_document(link.document("KV.INDEX", "DROP", stored, name, write=True), as_json, _print)
 
 
 @index_command.command("list", epilog="\b\nExample:\n  quorate index list users")
 @click.argument("bucket")
 @click.option("--count-all", is_flag=True, help=f"Count beyond {COUNTED_MAX:,} entries. This reads all indexed keys.")
 @node_options
-def list_command(bucket: str, count_all: bool, node: str, password: str | None, as_json: bool) -> None:
+def list_command(bucket: str, count_all: bool, cluster: Cluster, as_json: bool) -> None:
     """List the indexes of BUCKET, with their state and number of entries."""
     stored = bucket_bytes(bucket)
-    with Link(node, password) as link:
+    with cluster.link() as link:
         document = link.document("KV.INDEX", "LIST", stored)
         for index in document["indexes"]:
             index["entries"], index["more_entries"] = _count(link, stored, index["name"], count_all)
@@ -92,16 +90,13 @@ def list_command(bucket: str, count_all: bool, node: str, password: str | None, 
 
 def _count(link: Link, bucket: bytes, name: str, count_all: bool) -> tuple[int | None, bool]:
     """Return an index's number of entries, or None if it cannot be queried now, and whether it may have more."""
-    cursor, count = b"", 0
+    count, more = 0, False
     try:
-        while count_all or count < COUNTED_MAX:
-            cursor, keys, *_ = link.command("KV.QUERY", bucket, name, "LIMIT", LIST_PAGE_KEYS_MAX, "CURSOR", cursor)
+        for keys, more in link.pages(["KV.QUERY", bucket, name], None if count_all else COUNTED_MAX):  # noqa: B007
             count += len(keys)
-            if not cursor:
-                break
     except (CallerError, Unavailable):  # It is still being built, or belongs to a DynamoDB table.
         return None, False
-    return count, bool(cursor)
+    return count, more
 
 
 @index_command.command(
@@ -125,31 +120,20 @@ def query_command(
     stop: str | None,
     reverse: bool,
     limit: int | None,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> None:
     """List the keys whose field is VALUE, or in a range.
 
     They are ordered by the field, one per line. With --json, each line is a JSON object that also has the values.
     """
-    command: list[bytes | str] = ["KV.QUERY", bucket_bytes(bucket), _bytes(name)]
+    command: list[bytes | str] = ["KV.QUERY", bucket_bytes(bucket), name]
     for option, text in (("EQ", value), ("FROM", start), ("TO", stop)):
-        command += [] if text is None else [option, _bytes(text)]
+        command += [] if text is None else [option, text]
     command += [option for option, given in (("REV", reverse), ("VALUES", as_json)) if given]
-    cursor, left = b"", limit
-    with Link(node, password) as link:
-        while left != 0:
-            size = min(left or LIST_PAGE_KEYS_MAX, LIST_PAGE_KEYS_MAX)
-            cursor, entries, *_ = link.command(*command, "LIMIT", size, "CURSOR", cursor)
+    with cluster.link() as link:
+        for entries, _ in link.pages(command, limit):
             write_bytes(b"".join([_json_line(*entry) if as_json else key_line(entry) for entry in entries]))
-            left = left and left - len(entries)
-            if not cursor:
-                return
-
-
-def _bytes(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")
 
 
 def _json_line(key: bytes, got: list[Any]) -> bytes:

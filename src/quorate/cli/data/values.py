@@ -16,11 +16,10 @@ import click
 
 from quorate.base.errors import CallerError, ConditionNotMet
 from quorate.base.keyspace import canonical_name, check_tag, split_name
-from quorate.base.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
+from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.base.plain_text import operands, printable
-from quorate.cli.common.durations import Duration
-from quorate.cli.common.options import bucket_bytes, key_bytes, node_options, timeout_option, write_bytes
-from quorate.cli.connections.link import Link
+from quorate.cli.common.options import Duration, bucket_bytes, key_bytes, timeout_option, write_bytes
+from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import SIBLINGS, Ended, NotFound
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.dynamo.ring.buckets import TTL_S_MAX
@@ -74,8 +73,7 @@ def put_command(
     content_type: str | None,
     strict: bool,
     timeout_ms: int | None,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> None:
     """Store VALUE under KEY and print its context. If VALUE is -, read it from standard input.
@@ -103,7 +101,7 @@ def put_command(
     _add(arguments, "TIMEOUT", timeout_ms)
     if strict:
         arguments.append("STRICT")
-    with Link(node, password, patience_ms=timeout_ms) as link:
+    with cluster.link(patience_ms=timeout_ms) as link:
         reply = link.command(*arguments, write=True)
     _print_context(reply, bucket, key, as_json)
 
@@ -119,7 +117,7 @@ def put_command(
 @timeout_option
 @node_options
 def get_command(
-    bucket: str, key: str | None, r: int | None, timeout_ms: int | None, node: str, password: str | None, as_json: bool
+    bucket: str, key: str | None, r: int | None, timeout_ms: int | None, cluster: Cluster, as_json: bool
 ) -> None:
     """Print the value of KEY. Like `put` and `delete`, it also takes the name that Redis clients use: BUCKET:KEY.
 
@@ -127,7 +125,7 @@ def get_command(
     control characters are shown as escapes. A file or pipe gets the exact bytes.
     """
     bucket, key = _bucket_and_key(bucket, key)
-    with Link(node, password, patience_ms=timeout_ms) as link:
+    with cluster.link(patience_ms=timeout_ms) as link:
         context, rows = _get(link, _name(bucket, key), r, timeout_ms)
     if len(rows) > 1:
         siblings = [sibling_fields(row) for row in rows]
@@ -163,8 +161,7 @@ def delete_command(
     if_context: str | None,
     w: int | None,
     timeout_ms: int | None,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> None:
     """Delete KEY: its current value, or only the values that --context covers.
@@ -173,7 +170,7 @@ def delete_command(
     """
     bucket, key = _bucket_and_key(bucket, key)
     name = _name(bucket, key)
-    with Link(node, password, patience_ms=timeout_ms) as link:
+    with cluster.link(patience_ms=timeout_ms) as link:
         if context is None and if_context is None:
             context, rows = _get(link, name, None, timeout_ms)
             if not rows:
@@ -209,33 +206,19 @@ def keys_command(
     reverse: bool,
     limit: int | None,
     timeout_ms: int | None,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> None:
     """List the keys of BUCKET, one per line. With --json, each line is a JSON object.
 
     They are in no particular order, unless --prefix contains a {tag}.
     """
-    listing, left = _listing(bucket_bytes(bucket), prefix, start, stop, reverse), limit
-    cursor = ""
-    with Link(node, password, patience_ms=timeout_ms) as link:
-        while True:
-            page = LIST_PAGE_KEYS_MAX if left is None else min(left, LIST_PAGE_KEYS_MAX)
-            arguments = [*listing, "LIMIT", page]
-            _add(arguments, "CURSOR", cursor or None)
-            _add(arguments, "TIMEOUT", timeout_ms)
-            next_cursor, keys, *_ = link.command(*arguments)
-            if listing[0] == "KV.RANGE":
-                keys = [split_name(key)[1] for key in keys]
+    listing = _listing(bucket_bytes(bucket), prefix, start, stop, reverse)
+    _add(listing, "TIMEOUT", timeout_ms)
+    with cluster.link(patience_ms=timeout_ms) as link:
+        for page, _ in link.pages(listing, limit):
+            keys = [split_name(key)[1] for key in page] if listing[0] == "KV.RANGE" else page
             write_bytes(b"".join(json_line(key_fields(key)) if as_json else key_line(key) for key in keys))
-            left = None if left is None else left - len(keys)
-            following = (next_cursor or b"").decode()
-            if not following or left == 0:
-                return
-            if following == cursor:
-                raise CallerError("the node repeats a page; it may run another version")
-            cursor = following
 
 
 def _listing(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -> list[bytes | str | int]:

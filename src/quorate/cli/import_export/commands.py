@@ -20,26 +20,23 @@ from quorate._platform import names_descriptor, names_stdout
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.plain_text import printable, printable_json
 from quorate.cli.common.bucket_names import has_properties, unknown_bucket
-from quorate.cli.common.durations import Duration
-from quorate.cli.common.options import bucket_bytes, node_options
-from quorate.cli.common.paths import LocalPath
+from quorate.cli.common.options import Duration, LocalPath, bucket_bytes
 from quorate.cli.common.retry import PATIENCE_S_DEFAULT, Patience
-from quorate.cli.common.s3 import PathOrS3
-from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
-from quorate.cli.connections.link import Link
+from quorate.cli.common.s3 import PathOrS3, downloaded, size_or_none, uploaded
+from quorate.cli.connections.bulk_client import BucketSink, BucketSource, ClusterAccess
+from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import ERROR, OK, NotFound
-from quorate.cli.import_export import dynamodb_rows, export_files, s3_files
+from quorate.cli.import_export import export_files
 from quorate.cli.import_export.csv_header import Layout
+from quorate.cli.import_export.dynamodb_export import open_items
 from quorate.cli.import_export.export_format import marked
-from quorate.cli.import_export.exporter import Exporter, can_split_transactions
+from quorate.cli.import_export.exporter import Exporter, WholeExport, can_split_transactions
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
-from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
+from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
 from quorate.cli.import_export.saved_files import STDIN, files_read, layout_options, open_saved, size_of
 from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, RedisTls, Settings, check_own_files
-from quorate.cli.import_export.table_rows import TableTarget
-from quorate.cli.import_export.table_streams import renew_streams
-from quorate.cli.import_export.whole_export import WholeExport
+from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.server.backups.object_store import ObjectStore
@@ -130,11 +127,11 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
     name = bucket_bytes(bucket)
     if isinstance(file, ObjectStore):
         url_hash = xxh32_hexdigest(str(file).encode())  # Objects in different folders may have the same name.
-        file = click.get_current_context().with_resource(s3_files.downloaded(file))
+        file = click.get_current_context().with_resource(downloaded(file))
         settings = settings.beside(Path(f"{file.name}.{url_hash}"))  # The temporary folder will be gone on a resume.
     with open_saved(file, layout) as source:
         if name.startswith(BUCKET_PREFIX):
-            rows = TableTarget(name, settings.node, settings.password).rows_to_add(file, source, key_field, layout)
+            rows = TableTarget(name, settings.cluster).rows_to_add(file, source, key_field, layout)
         else:
             rows = open_any_rows(file, source, key_field, layout)
         announce_trimming(rows)
@@ -143,7 +140,7 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
 
 def open_any_rows(file: Path, source: BinaryIO, key_field: str | None, layout: Layout) -> Rows:
     """Detect the format of `source`, and return a reader of its rows for an ordinary bucket. Raises `CallerError`."""
-    return dynamodb_rows.open_items(source, key_field) or open_rows(file, source, key_field, layout)
+    return open_items(source, key_field) or open_rows(file, source, key_field, layout)
 
 
 def announce_trimming(rows: Rows) -> None:
@@ -161,7 +158,7 @@ def _import_rows(
     settings: Settings,
     as_json: bool,
 ) -> int:
-    node, password, concurrency, patience_s, restart, journal_path, rejects_path = settings.beside(_beside(file))
+    cluster, concurrency, patience_s, restart, journal_path, rejects_path = settings.beside(_beside(file))
     assert journal_path is not None and rejects_path is not None
     check_own_files(journal_path, rejects_path, files_read(file))
     name, patience, began = bucket_bytes(bucket), Patience(patience_s), time.monotonic()
@@ -170,9 +167,9 @@ def _import_rows(
         if isinstance(rows, ExportRows):
             rows.bucket_ttl = not rows.has_expiries() if bucket_ttl is None else bucket_ttl
         wanted = Progress(bucket, key_field, fingerprint(source), rows.offset, rows.line)
-        async with ClusterAccess(node, password, patience.attempt_ms) as access:
+        async with ClusterAccess(*cluster, patience.attempt_ms) as access:
             wanted.cluster_id = access.cluster_id
-            journal = Journal.open(journal_path, rejects_path, wanted, restart, fingerprint_of_format_1(source))
+            journal = Journal.open(journal_path, rejects_path, wanted, restart, fingerprint(source, format_1=True))
             if isinstance(rows, ExportRows) and rows.bucket_ttl and bucket_ttl is None:
                 await _announce_ttl(access, name, file)
             if journal.progress is not wanted:
@@ -186,7 +183,7 @@ def _import_rows(
 
     progress = asyncio.run(run())
     if isinstance(rows, ExportRows):
-        renew_streams([name], node, password)
+        renew_streams([name], cluster)
     journal_path.unlink(missing_ok=True)
     _summarise(progress, time.monotonic() - began, patience.retries, rejects_path, as_json)
     return ERROR if progress.rejected else OK
@@ -248,8 +245,7 @@ def export_command(
     accepts_partial: bool,
     concurrency: int,
     patience_s: float,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> None:
     """Write every key of BUCKET, with its value or siblings, to FILE, an s3:// URL or stdout as JSON Lines.
@@ -261,14 +257,14 @@ def export_command(
     export and a warning instead, unless that would replace an earlier export, or BUCKET is a deleted DynamoDB table.
     """
     name, patience = bucket_bytes(bucket), Patience(patience_s)
-    access = partial(ClusterAccess, node, password, patience.attempt_ms)
+    access = partial(ClusterAccess, *cluster, patience.attempt_ms)
     file = None if isinstance(file, Path) and names_stdout(file) else file
-    local = s3_files.uploaded(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
+    local = uploaded(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
     with local as path, export_files.written(path) as out:
         is_stream = export_files.is_stream(path)
         count = asyncio.run(_export(access, name, out, is_stream, accepts_partial, concurrency, patience))
         if not (count or allow_empty):
-            with Link(node, password) as link:
+            with cluster.link() as link:
                 _check_empty_export(link, name, file)
     if as_json:
         click.echo(json.dumps({"bucket": bucket, "keys": count}), err=file is None)
@@ -284,7 +280,7 @@ def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | No
         raise NotFound(f"nothing was exported: {unknown_bucket(bucket)}, or add --allow-empty")
     problem = f"bucket '{printable(bucket)}' has no keys"
     if isinstance(file, ObjectStore):
-        replaces = bool(s3_files.size_or_none(file, ""))
+        replaces = bool(size_or_none(file, ""))
     else:
         replaces = file is not None and not export_files.is_stream(file) and file.exists() and file.stat().st_size > 0
     if replaces:
@@ -319,7 +315,7 @@ async def _export(
             with export_files.spooled(write) if is_stream else contextlib.nullcontext(out) as file:
                 count = await WholeExport(access, name, file, patience, on_page, has_ttl).run()
         else:
-            exporter = Exporter(access.source(name), patience, concurrency, on_page, partial(access.part, name))
+            exporter = Exporter(BucketSource(access, name), patience, concurrency, on_page)
             names_format = has_ttl
             async for line in exporter.lines():
                 write(marked(line, names_format))

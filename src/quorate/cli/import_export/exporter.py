@@ -1,6 +1,7 @@
 """The export of a bucket: every key with its values, one JSON object a line (`export_format`).
 
-A value that is written while the export runs may be in it or not. `whole_export` keeps transactions whole.
+`Exporter` reads key by key, so a value that is written during the export may be in it or not. `WholeExport` reads a
+`conflicts=none` bucket from a snapshot, so that it has each transaction completely or not at all.
 """
 
 from __future__ import annotations
@@ -8,21 +9,29 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, BinaryIO, Final, Protocol
 
 from msgspec.structs import replace
 
-from quorate.base.errors import CallerError
+from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.retry import Patience
-from quorate.cli.import_export.export_format import Value, read_value, write_line
+from quorate.cli.connections.bulk_client import ClusterAccess, old_nodes_refused
+from quorate.cli.connections.link import Link
+from quorate.cli.import_export.export_format import Value, marked, read_value, write_line
+from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
 from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE
 
-CONCURRENCY_DEFAULT = 64
-
-ReadPart = Callable[[bytes, bytes], Awaitable[list[Any]]]
-"""A function that takes a key and a cursor, and returns the reply to KV.GETPART."""
+ACCEPT: Final = "add --accept-partial-transactions"
+_SNAPSHOTS_MAX: Final = 10
+_REPLY_TIMEOUT_S: Final = 20.0
+_NO_SNAPSHOTS: Final = (
+    "the bucket has no snapshots, so the export could contain a part of a transaction. If its `conflicts` is being "
+    "changed, wait for the end. If the cluster is below feature level 9, upgrade it and run `quorate level raise`. "
+    f"Or {ACCEPT}"
+)
 
 
 def can_split_transactions(properties: dict[str, Any]) -> bool:
@@ -46,19 +55,15 @@ async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]
             return
 
 
-class Stored(NamedTuple):
-    """The result of reading one key for an export."""
-
-    context: bytes
-    values: list[Value]
-
-
 class Source(Protocol):
     """The bucket that an export reads."""
 
     async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]: ...
 
-    async def get(self, key: str) -> Stored: ...
+    async def get(self, key: str) -> list[Value]: ...
+
+    async def part(self, key: bytes, cursor: bytes) -> list[Any]:
+        """Read the part of a large collection that begins at `cursor`, as KV.GETPART does."""
 
 
 class Exporter:
@@ -73,11 +78,9 @@ class Exporter:
         patience: Patience,
         concurrency: int = CONCURRENCY_DEFAULT,
         on_page: Callable[[int], None] = lambda count: None,
-        read_part: ReadPart | None = None,
     ) -> None:
         self.keys = 0
         """The number of keys exported so far."""
-        self._read_part = read_part
         self._source = source
         self._patience = patience
         self._concurrency = concurrency
@@ -106,9 +109,9 @@ class Exporter:
         self.keys += line != b""
         if line:
             yield line
-        if line is not None or self._read_part is None:
+        if line is not None:
             return
-        name, read_part = key.encode("utf-8", "surrogateescape"), self._read_part
+        name, read_part = key.encode("utf-8", "surrogateescape"), self._source.part
         async for part in lines_in_parts(name, lambda cursor: self._patience.call(partial(read_part, name, cursor))):
             yield part
 
@@ -126,11 +129,119 @@ class Exporter:
     async def _line(self, key: str) -> bytes | None:
         """Return the export line of `key`, or None if its collection is so large that it must be read in parts."""
         try:
-            got = await self._patience.call(partial(self._source.get, key))
+            values = await self._patience.call(partial(self._source.get, key))
         except CallerError as error:
-            if self._read_part is None or TOO_LARGE_FOR_ONE_VALUE not in str(error):
+            if TOO_LARGE_FOR_ONE_VALUE not in str(error):
                 raise
             return None
-        if not got.values:
+        if not values:
             return b""  # The key was deleted after it was listed.
-        return write_line(key.encode("utf-8", "surrogateescape"), got.values)
+        return write_line(key.encode("utf-8", "surrogateescape"), values)
+
+
+class WholeExport:
+    """Exports a snapshot to `out`, which it truncates if it has to start again.
+
+    After each page, it calls `on_keys` with the number of keys so far. `has_ttl` is true if the bucket has a `ttl`.
+    """
+
+    def __init__(
+        self,
+        access: ClusterAccess,
+        bucket: bytes,
+        out: BinaryIO,
+        patience: Patience,
+        on_keys: Callable[[int], None],
+        has_ttl: bool = False,
+    ) -> None:
+        self._access = access
+        self._bucket = bucket
+        self._out = out
+        self._patience = patience
+        self._on_keys = on_keys
+        self._has_ttl = has_ttl
+        self._is_empty = True
+        self._link: Link | None = None
+
+    async def run(self) -> int:
+        """Run the export, and return the number of keys. Raises `Unavailable` if no snapshot lasts long enough."""
+        try:
+            for left in reversed(range(_SNAPSHOTS_MAX)):
+                number = await self._patience.call(partial(self._ask, "OPEN"))
+                if not number:
+                    break
+                try:
+                    return await self._snapshot(number)
+                except Unavailable:
+                    if not left:
+                        raise
+                finally:
+                    with suppress(QuorateError):  # If this request fails, the snapshot ends when its lease expires.
+                        await self._ask("CLOSE", number)
+        except Unavailable as error:
+            raise Unavailable(f"no snapshot could be read: {error}. To export without one, {ACCEPT}") from None
+        finally:
+            self._disconnect()
+        raise Unavailable(_NO_SNAPSHOTS)
+
+    async def _snapshot(self, number: int) -> int:
+        self._is_empty = True
+        self._out.seek(0)
+        self._out.truncate()
+        cursor, keys = b"", 0
+        while True:
+            cursor, rows = await self._read("READ", number, cursor)
+            for key, values in rows:
+                if values:
+                    self._write_line(write_line(key, [read_value(*value) for value in values]))
+                else:
+                    async for line in lines_in_parts(key, partial(self._read, "PART", number, key)):
+                        self._write_line(line)
+            keys += len(rows)
+            self._on_keys(keys)
+            if not cursor:
+                return keys
+
+    async def _read(self, *arguments: bytes | str | int) -> Any:
+        """Read from the snapshot, and retry while the node is overloaded, since it keeps the snapshot."""
+        return await self._patience.call(partial(self._ask, *arguments, "LIFETIMES"), only_overloaded=True)
+
+    def _write_line(self, line: bytes) -> None:
+        self._out.write(marked(line, self._is_empty and self._has_ttl))
+        self._is_empty = False
+
+    async def _ask(self, *arguments: bytes | str | int) -> Any:
+        """Send KV.SNAPSHOT with `arguments`, and return the reply."""
+        await asyncio.sleep(0)  # The link blocks, so yield to the event loop here to let Ctrl-C take effect.
+        with old_nodes_refused():
+            return self._command("KV.SNAPSHOT", self._bucket, *arguments)
+
+    def _command(self, *arguments: bytes | str | int) -> Any:
+        """Send a command to the same node as before while it answers, because only that node has the snapshot."""
+        if self._link is not None:
+            try:
+                return self._link.command(*arguments)
+            except Overloaded:
+                raise
+            except Unavailable:
+                self._disconnect()
+                raise
+        errors: list[QuorateError] = []
+        for address in self._access.addresses():
+            try:
+                self._link = Link(address, self._access.password, _REPLY_TIMEOUT_S)
+                reply = self._link.command(*arguments)
+            except (Unavailable, CallerError) as error:
+                is_refusal = self._link is not None and isinstance(error, CallerError)
+                self._disconnect()
+                if is_refusal or isinstance(error, Forbidden):
+                    raise
+                errors.append(error)
+            else:
+                return reply
+        raise errors[0]
+
+    def _disconnect(self) -> None:
+        if self._link is not None:
+            self._link.close()
+            self._link = None

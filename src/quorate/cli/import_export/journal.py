@@ -10,7 +10,8 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -19,10 +20,10 @@ import msgspec
 from quorate._platform import sync_file
 from quorate.base.errors import CallerError, StartupError
 from quorate.cli.import_export.rows import Rejected
-from quorate.server.directory.json_files import read_as, reason, write_document
+from quorate.server.directory.json_files import Kind, read_as, reason, write_document
 
 _FINGERPRINT_BYTES = 64 * 1024
-_RESTART = "start over with --restart"
+RESTART = "start over with --restart"
 
 
 class FirstPart(msgspec.Struct, frozen=True, gc=False):
@@ -82,10 +83,7 @@ class Journal:
         `former_fingerprint` is the file's fingerprint as the first release computed it. Raises `CallerError` if `path`
         belongs to another import.
         """
-        try:
-            found = None if restart else read_as(path, Progress, "the import journal", _RESTART)
-        except StartupError as error:
-            raise CallerError(str(error)) from None
+        found = None if restart else read_journal(path, Progress)
         if found is None:
             wanted.run = secrets.token_hex(8)
             found = wanted
@@ -96,7 +94,7 @@ class Journal:
                 found.offset, found.line = wanted.offset, wanted.line
         for name, what in _IDENTITY.items():
             if getattr(found, name) != getattr(wanted, name):
-                raise CallerError(f"{path} records an interrupted import {what}. Finish that one, or {_RESTART}")
+                raise CallerError(f"{path} records an interrupted import {what}. Finish that one, or {RESTART}")
         if rejects_path.exists():
             # Rows after the journal's position are read again, and rejected again.
             os.truncate(rejects_path, min(found.rejects_bytes, rejects_path.stat().st_size))
@@ -105,31 +103,51 @@ class Journal:
     def reject(self, rows: list[Rejected]) -> None:
         """Append `rows` to the report of rejected rows. Raises `CallerError` if it cannot be written."""
         lines = [{"line": row.line, "reason": row.reason, "row": row.excerpt} for row in rows]
+        data = b"".join(msgspec.json.encode(line) + b"\n" for line in lines)
         try:
-            self.rejects_path.touch(mode=0o600)
-            with self.rejects_path.open("ab") as file:
-                file.write(b"".join(msgspec.json.encode(line) + b"\n" for line in lines))
-                file.flush()
-                sync_file(file.fileno())
-                self.progress.rejects_bytes = file.tell()
+            self.progress.rejects_bytes = append_durably(self.rejects_path, data)
         except OSError as error:
             raise CallerError(f"cannot report rejected rows in {self.rejects_path}: {reason(error)}") from None
         self.progress.rejected += len(rows)
 
     def save(self) -> None:
         """Make the progress durable. Raises `CallerError` if the journal cannot be written."""
-        try:
+        with writing_journal(self.path):
             write_document(self.path, self.progress)
-        except OSError as error:
-            raise CallerError(
-                f"cannot write the import journal {self.path}: {reason(error)}. Choose another file with --journal"
-            ) from None
 
     def discard(self) -> None:
         """Remove the journal of an import that has nothing to resume."""
         self.is_discarded = True
         with suppress(OSError):  # A failure to remove the journal must not hide the error that ended the import.
             self.path.unlink()
+
+
+def read_journal(path: Path, kind: type[Kind]) -> Kind | None:
+    try:
+        return read_as(path, kind, "the import journal", RESTART)
+    except StartupError as error:
+        raise CallerError(str(error)) from None
+
+
+@contextmanager
+def writing_journal(path: Path) -> Iterator[None]:
+    """Turn an `OSError` into a `CallerError` that names the next step."""
+    try:
+        yield
+    except OSError as error:
+        raise CallerError(
+            f"cannot write the import journal {path}: {reason(error)}. Choose another file with --journal"
+        ) from None
+
+
+def append_durably(path: Path, data: bytes) -> int:
+    """Append `data` to a private file, and return the file's new length. Raises `OSError`."""
+    path.touch(mode=0o600)
+    with path.open("ab") as file:
+        file.write(data)
+        file.flush()
+        sync_file(file.fileno())
+        return file.tell()
 
 
 _IDENTITY = {
@@ -140,19 +158,10 @@ _IDENTITY = {
 }
 
 
-def fingerprint_of_format_1(source: BinaryIO) -> str:
-    """Hash the beginning of a file, as the first release did. The file's position is unchanged."""
-    position = source.tell()
-    source.seek(0)
-    found = hashlib.blake2b(source.read(_FINGERPRINT_BYTES), digest_size=16)
-    source.seek(position)
-    return found.hexdigest()
-
-
-def fingerprint(source: BinaryIO) -> str:
-    """Hash the length and the beginning of a file. The file's position is unchanged."""
+def fingerprint(source: BinaryIO, format_1: bool = False) -> str:
+    """Hash the length and the beginning of a file, without moving its position. Format 1 left out the length."""
     position, length = source.tell(), source.seek(0, os.SEEK_END)
     source.seek(0)
-    found = hashlib.blake2b(b"%d:%b" % (length, source.read(_FINGERPRINT_BYTES)), digest_size=16)
+    head = source.read(_FINGERPRINT_BYTES)
     source.seek(position)
-    return found.hexdigest()
+    return hashlib.blake2b(head if format_1 else b"%d:%b" % (length, head), digest_size=16).hexdigest()

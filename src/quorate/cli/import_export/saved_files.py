@@ -9,6 +9,7 @@ from __future__ import annotations
 import bz2
 import codecs
 import gzip
+import json
 import lzma
 import os
 import re
@@ -29,7 +30,6 @@ from quorate.base.errors import CallerError
 from quorate.base.saved_text import encoding_of
 from quorate.cli.import_export import dynamodb_export
 from quorate.cli.import_export.csv_header import Layout
-from quorate.cli.import_export.json_documents import write_lines
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, EXPORT_ROW_BYTES_MAX, ROW_BYTES_MAX, is_csv
 from quorate.server.directory.json_files import reason
 
@@ -53,6 +53,9 @@ _UNREADABLE = {
     rb"PAR1\x15": "it is a Parquet file. Convert it to CSV or JSON Lines",
 }
 _DELIMITER_NAMES = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
+_READ_BYTES = 256 * 1024
+_SPACE = re.compile("[ \t\r\n\x1e\ufeff]*")
+_decode = json.JSONDecoder(parse_int=str, parse_float=str).raw_decode
 
 
 def layout_options(function: F) -> F:
@@ -223,3 +226,79 @@ def _continues_as_lines(file: BinaryIO) -> bool:
     """True if the second and third lines are rows by themselves. In an array, a comma would be between them."""
     file.seek(0)
     return all([_is_object(file.readline(_CHUNK_BYTES)) for _ in range(3)][1:])
+
+
+def write_lines(source: BinaryIO, out: BinaryIO, row_bytes_max: int) -> None:
+    """Write a JSON array, or objects that span lines, as JSON Lines. Raises `CallerError` if `source` is not JSON.
+
+    Numbers keep their digits. Each row keeps its line number where possible, for reports of rejected rows.
+    """
+    text, written = _Text(source, row_bytes_max), 0
+
+    def copy_row() -> None:
+        nonlocal written
+        blank = max(0, text.line - 1 - written)
+        out.write(b"\n" * blank + text.take_value() + b"\n")
+        written += blank + 1
+
+    while mark := text.peek():
+        if mark != "[":
+            copy_row()
+            continue
+        text.skip(1)
+        while text.peek() != "]":
+            copy_row()
+            if text.peek() == ",":
+                text.skip(1)
+            elif text.peek() != "]":
+                raise CallerError(f"line {text.line}: the JSON array lacks a comma or its closing bracket")
+        text.skip(1)
+
+
+class _Text:
+    """A text buffer over a file, which grows until it holds one whole JSON value."""
+
+    def __init__(self, source: BinaryIO, size_max: int) -> None:
+        self._source = source
+        self._size_max = size_max
+        self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
+        self._text, self._at = "", 0
+        self.line = 1
+
+    def skip(self, count: int) -> None:
+        self.line += self._text.count("\n", self._at, self._at + count)
+        self._at += count
+
+    def peek(self) -> str:
+        """Skip white space, and return the next character without consuming it. Return "" at the end of the file."""
+        while True:
+            space = _SPACE.match(self._text, self._at)
+            self.skip(len(space[0]) if space else 0)
+            if self._at < len(self._text) or not self._read():
+                return self._text[self._at : self._at + 1]
+
+    def take_value(self) -> bytes:
+        while True:
+            try:
+                size = _decode(self._text, self._at)[1] - self._at
+                # A value that ends exactly at the buffer's end may be a number with more digits, so read on.
+                if self._at + size < len(self._text) or not self._read():
+                    break
+            except (json.JSONDecodeError, RecursionError) as error:
+                if len(self._text) - self._at > self._size_max or not self._read():
+                    cause = getattr(error, "msg", "it is nested too deeply")
+                    raise CallerError(f"line {self.line}: the row of the JSON array is not valid: {cause}") from None
+        value = self._text[self._at : self._at + size].encode("utf-8", "surrogateescape")
+        self.skip(size)
+        if b"\n" not in value and b"\r" not in value:
+            return value
+        try:
+            return msgspec.json.format(value, indent=-1)
+        # Python accepts some invalid JSON, such as NaN. The importer rejects that row later.
+        except msgspec.DecodeError:
+            return b" ".join(value.splitlines())
+
+    def _read(self) -> bool:
+        data = self._source.read(max(_READ_BYTES, len(self._text) - self._at))
+        self._text, self._at = self._text[self._at :] + self._decoder.decode(data, not data), 0
+        return bool(data)

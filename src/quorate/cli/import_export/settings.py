@@ -7,14 +7,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from quorate.base.errors import CallerError
-from quorate.cli.common.paths import is_same_file
+from quorate.cli.common.options import is_same_file
+from quorate.cli.connections.link import Cluster
 
 REJECTS_SHOWN_MAX = 10
 
 
 class Settings(NamedTuple):
-    node: str
-    password: str | None
+    cluster: Cluster
     concurrency: int
     patience_s: float
     restart: bool

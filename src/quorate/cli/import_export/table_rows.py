@@ -10,38 +10,43 @@
 from __future__ import annotations
 
 import re
+import time
+from collections.abc import Iterable
 from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 import msgspec
+from msgspec.structs import replace
 
-from quorate.base.errors import CallerError
+from quorate.base.errors import CallerError, Unavailable
 from quorate.base.keyspace import canonical_name
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.import_export.csv_header import Layout
-from quorate.cli.import_export.dynamodb_rows import begins_with_item
+from quorate.cli.import_export.dynamodb_export import begins_with_item
 from quorate.cli.import_export.export_format import JSON_TYPE, Value
 from quorate.cli.import_export.rows import CsvRows, ExportRows, LineRows, Row, Rows, is_csv, open_export
+from quorate.data.tables import limits
 from quorate.data.tables.numbers import canonical
-from quorate.data.tables.table import DESCRIPTION_KEY, Table, check_size
+from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, check_size
 from quorate.data.tables.values import checked_item
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 
 _decode: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
 _KEY_OF_A_TABLE: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
 """Matches the start of the keys in a table's bucket: those of items, idempotency records and stream records."""
+_ATTEMPTS: Final = 20
 
 
 class TableTarget:
     """The DynamoDB table in `bucket`, as the target of an import. Raises `Unavailable` if no node answers."""
 
-    def __init__(self, bucket: bytes, node: str, password: str | None) -> None:
+    def __init__(self, bucket: bytes, cluster: Cluster) -> None:
         self._bucket = bucket.decode(errors="replace")
         self._name = bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace")
-        with Link(node, password) as link:
+        with cluster.link() as link:
             self._can_hold_table = link.document("KV.BUCKET", bucket)["conflicts"] == "none"
             name = canonical_name(bucket, DESCRIPTION_KEY)
             _, siblings, *_ = link.command("KV.GET", name, "TIMEOUT", REQUEST_TIMEOUT_MAX_MS)
@@ -103,12 +108,15 @@ class TableTarget:
         return exported
 
 
-def _described(data: bytes) -> Table | None:
+def _decoded(data: bytes) -> Table | None:
     try:
-        table = msgspec.json.decode(data, type=Table)
+        return msgspec.json.decode(data, type=Table)
     except ValueError:  # The value is not a table description, because an ordinary bucket can also have a table's name.
         return None
-    return None if table.deleting else table
+
+
+def _described(data: bytes) -> Table | None:
+    return table if (table := _decoded(data)) and not table.deleting else None
 
 
 class _Items:
@@ -191,3 +199,41 @@ class _CsvItems(CsvRows):
 
     def _parse(self, document: dict[str, str]) -> tuple[bytes, list[Value]]:
         return self._items.of_texts(document)
+
+
+def renew_streams(buckets: Iterable[bytes], cluster: Cluster, staged: int = 0) -> None:
+    """Disable each table's stream, which stays readable, and enable another with the same view and shards.
+
+    A loaded stream ends before the position that its readers have reached. If it continued, new changes would get
+    sequence numbers that were used before, and these readers would skip them without an error.
+    """
+    for bucket in buckets:
+        if bucket.startswith(BUCKET_PREFIX):
+            with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
+                if not any(_renewed(link, bucket, staged) for _ in range(_ATTEMPTS)):
+                    raise Unavailable("a table keeps changing, so it still has the stream that was loaded")
+
+
+def _renewed(link: Link, bucket: bytes, staged: int) -> bool:
+    """Give the table in `bucket` a new stream. Return False if a client changed the table's description
+    concurrently."""
+    name = canonical_name(bucket, DESCRIPTION_KEY)
+    options: list[bytes | str | int] = ["TIMEOUT", REQUEST_TIMEOUT_MAX_MS]
+    if staged:
+        options += ["STAGED", staged]
+    context, siblings, *_ = link.command("KV.GET", name, *options)
+    table = _decoded(siblings[-1][0]) if siblings else None
+    if table is None or table.stream is None:
+        return True
+    if not staged and link.document("KV.BUCKET", bucket)["conflicts"] == "none":
+        options += ["IF", context]
+    description = msgspec.json.encode(_with_new_stream(table, table.stream))
+    reply = link.command("KV.PUT", name, description, "TYPE", JSON_TYPE, "TTL", 0, *options, write=True)
+    return not isinstance(reply, list)
+
+
+def _with_new_stream(table: Table, old: Stream) -> Table:
+    now_ms = max(int(time.time() * 1000), old.created_ms + 1)
+    kept = [stream for stream in table.streams[:-1] if stream.is_kept(now_ms)]
+    streams = (*kept, replace(old, disabled_ms=now_ms), replace(old, created_ms=now_ms))
+    return replace(table, streams=streams[-limits.STREAMS_MAX :], settles_ms=now_ms + limits.SETTLING_MS)

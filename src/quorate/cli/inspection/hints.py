@@ -9,22 +9,20 @@ from typing import Any
 
 import click
 
-from quorate.cli.common.options import node_options
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document, show_table, size_text, table_of
 from quorate.node.reports.documents import hints_document
 
 
 @click.command("hints", epilog="\b\nExamples:\n  quorate hints\n  quorate hints --json | jq .hints")
 @node_options
-def hints_command(node: str, password: str | None, as_json: bool) -> None:
+def hints_command(cluster: Cluster, as_json: bool) -> None:
     """Show hints: writes that nodes store for others that are unreachable.
 
     Hints are delivered automatically when the node is back. In --json, `hints` and `bytes` are totals, `nodes` has the
     hints on each node (null if it did not answer), and `homes` has the hints for each replica.
     """
-    with Link(node, password) as link:
-        document = hints_document(link.document("KV.STATUS"))
+    document = hints_document(cluster.document("KV.STATUS"))
     show_document(document, as_json, _print)
 
 

@@ -6,8 +6,7 @@ from typing import Any
 
 import click
 
-from quorate.cli.common.options import node_options
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.inspection.problems import state_lines
 from quorate.cli.output import regions
 from quorate.cli.output.tables import (
@@ -23,13 +22,12 @@ from quorate.cli.output.tables import (
 
 @click.command("members", epilog="\b\nExamples:\n  quorate members\n  quorate members --json | jq '.candidates[].name'")
 @node_options
-def members_command(node: str, password: str | None, as_json: bool) -> None:
+def members_command(cluster: Cluster, as_json: bool) -> None:
     """List the members, and the nodes that are waiting for `quorate join`.
 
     "state" is the member's state as the node that answers sees it; "ring" is the ring version that the member uses.
     """
-    with Link(node, password) as link:
-        document = link.document("KV.MEMBERS")
+    document = cluster.document("KV.MEMBERS")
     show_document(document, as_json, _print)
 
 

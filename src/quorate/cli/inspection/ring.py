@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from quorate.cli.common.options import node_options
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output import regions
 from quorate.cli.output.tables import show_document, show_line, show_table, table_of
 
@@ -25,14 +24,13 @@ _STAGES = {
 
 @click.command("ring", epilog="\b\nExample:\n  quorate ring --json | jq .owners")
 @node_options
-def ring_command(node: str, password: str | None, as_json: bool) -> None:
+def ring_command(cluster: Cluster, as_json: bool) -> None:
     """Show the share of the ring that each node owns.
 
     While a change of membership is under way, partitions and weights are shown as before → after. --json prints the
     whole ring, with the change under "transition".
     """
-    with Link(node, password) as link:
-        ring = link.document("KV.RING")
+    ring = cluster.document("KV.RING")
     if as_json:
         click.echo(json.dumps(ring))
         return

@@ -11,8 +11,8 @@ from typing import Any
 
 import click
 
-from quorate.cli.common.options import bucket_bytes, node_options
-from quorate.cli.connections.link import Link
+from quorate.cli.common.options import bucket_bytes
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.regions import arrivals_text
 from quorate.cli.output.tables import show_document, show_table, table_of
 from quorate.node.membership.regions import shown_region
@@ -26,7 +26,7 @@ _CERTAIN = "every read sees every acknowledged write, unless a fallback replaces
 )
 @click.argument("bucket", required=False)
 @node_options
-def staleness_command(bucket: str | None, node: str, password: str | None, as_json: bool) -> None:
+def staleness_command(bucket: str | None, cluster: Cluster, as_json: bool) -> None:
     """Estimate how soon reads see writes in BUCKET, for every r and w. Without BUCKET, use the defaults.
 
     The estimate uses the latencies that the node has measured in the last one or two minutes, without the client's
@@ -34,8 +34,7 @@ def staleness_command(bucket: str | None, node: str, password: str | None, as_js
     the one that took the write.
     """
     arguments = () if bucket is None else (bucket_bytes(bucket),)
-    with Link(node, password) as link:
-        document: dict[str, Any] = link.document("KV.STALENESS", *arguments)
+    document: dict[str, Any] = cluster.document("KV.STALENESS", *arguments)
     show_document(document, as_json, print_staleness)
 
 

@@ -2,33 +2,42 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 import click
+from rich.text import Text
 
 from quorate.base.keyspace import canonical_name
-from quorate.cli.common.options import bucket_bytes, key_bytes, node_options
-from quorate.cli.connections.link import Link
+from quorate.cli.common.options import bucket_bytes, key_bytes
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.inspection.problems import backup_age_s, is_refused, names_text, problems_of, warning_text
 from quorate.cli.inspection.staleness import staleness_text
-from quorate.cli.inspection.status_rows import COLUMNS, hosts_of, is_healthy, status_row
-from quorate.cli.membership.descriptions import plan_text
+from quorate.cli.membership.transfers import plan_text
+from quorate.cli.output.hosts import addresses_text
 from quorate.cli.output.json_values import iso_time
 from quorate.cli.output.regions import cell, column, print_regions
-from quorate.cli.output.tables import duration_text, show_document, show_line, show_table, table_of
+from quorate.cli.output.tables import coloured_state, duration_text, show_document, show_line, show_table, table_of
 from quorate.compat.levels import FIRST_LEVEL
+from quorate.node.membership.workers import by_host
 
 if TYPE_CHECKING:
     from rich.table import Table
 
 PROBLEMS_SHOWN_MAX = 20
+Document = dict[str, Any]
+COLUMNS = (
+    *("node", "state", "seen as", "free", "hints", "failed", "get p99", "put p99"),
+    *("owns", "gets", "puts", "in flight", "compared", "uptime", "background", "clients"),
+)
+"""The columns of `quorate status`, in order of importance. A narrow screen leaves out the last ones."""
 
 
 @click.command("status", epilog="\b\nExample:\n  quorate status --json | jq '.members[].report.state'")
 @click.option("--workers", "each", is_flag=True, help="Show each worker instead of each host.")
 @node_options
-def status_command(node: str, password: str | None, as_json: bool, each: bool) -> int:
+def status_command(cluster: Cluster, as_json: bool, each: bool) -> int:
     """Show the state of every node, and warnings with the command that helps.
 
     \b
@@ -53,7 +62,7 @@ def status_command(node: str, password: str | None, as_json: bool, each: bool) -
 
     Exits with 1 if a node is not up, or if a bucket refuses requests because too few nodes are left.
     """
-    with Link(node, password) as link:
+    with cluster.link() as link:
         document = link.document("KV.STATUS")
         document["transfers"] = link.document("KV.TRANSFERS")
         document["staleness"] = link.document("KV.STALENESS")
@@ -67,10 +76,9 @@ def status_command(node: str, password: str | None, as_json: bool, each: bool) -
 @click.argument("bucket")
 @click.argument("key")
 @node_options
-def where_command(bucket: str, key: str, node: str, password: str | None, as_json: bool) -> None:
+def where_command(bucket: str, key: str, cluster: Cluster, as_json: bool) -> None:
     """Show the replicas of KEY, and what each has stored."""
-    with Link(node, password) as link:
-        document = link.document("KV.WHERE", canonical_name(bucket_bytes(bucket), key_bytes(key)))
+    document = cluster.document("KV.WHERE", canonical_name(bucket_bytes(bucket), key_bytes(key)))
     show_document(document, as_json, print_replicas)
 
 
@@ -154,3 +162,109 @@ def _typed_cells(cells: dict[str, Any]) -> tuple[str, str, str, str]:
 
 def _expiry(held: dict[str, Any]) -> str:
     return f", expires {iso_time(held['expiry_ms'])}" if held["expiry_ms"] else ""
+
+
+def hosts_of(members: list[Document], each: bool) -> list[tuple[str, list[Document]]]:
+    """Group `members` into rows of a name and its nodes. A host's workers share a row, unless `each` is set."""
+    if each:
+        return [(member["name"], [member]) for member in members]
+    return by_host(members, lambda member: (member["name"], member["host"]))
+
+
+def is_healthy(members: list[Document], opinions: Mapping[str, Document]) -> bool:
+    """True if all `members` report that they are up, and the answering node also sees them as up."""
+    seen = [opinions[member["name"]] for member in members if member["name"] in opinions]
+    return all(each["state"] == "up" for each in [*seen, *(member["report"] for member in members)])
+
+
+def status_row(
+    name: str, members: list[Document], opinions: Mapping[str, Document], partitions: int
+) -> list[str | Text]:
+    """Build the row for `members` from their own reports, and from the answering node's view of them in `opinions`.
+
+    It sums the workers' shares, rates and sizes. For health it shows the worst worker, so that one that is behind stays
+    visible. Quantiles cannot be added, so it shows the highest, which is an upper bound.
+    """
+    reports = [member["report"] for member in members]
+    rates = _told(reports, "background_rate_per_s")
+    hints = [sum(replica["hints"] for replica in kept["homes"].values()) for kept in _told(reports, "hints")]
+    free = _told(reports, "disk_free_fraction")
+    uptimes = _told(reports, "uptime_s")
+    gets, puts = (_requests(reports, kind) for kind in ("get", "put"))
+    return [
+        name,
+        _state(reports),
+        _seen_as([opinions.get(member["name"]) for member in members]),
+        f"{min(free):.0%}" if free else "–",
+        str(sum(hints)) if hints else "–",
+        "–" if gets is None or puts is None else str(gets[1] + puts[1]),
+        _slowest(reports, "get"),
+        _slowest(reports, "put"),
+        f"{sum(member['tokens'] for member in members) / partitions:.1%}",
+        "–" if gets is None else str(gets[0]),
+        "–" if puts is None else str(puts[0]),
+        _in_flight(reports),
+        _compared(_told(reports, "anti_entropy")),
+        duration_text(min(uptimes)) if uptimes else "–",
+        f"{sum(rates)}/s" if rates else "–",
+        addresses_text([member["client_address"] for member in members]),
+    ]
+
+
+def _requests(reports: list[Document], kind: str) -> tuple[int, int] | None:
+    """Return how many requests of this `kind` succeeded and failed in `reports`, or None if there are no figures."""
+    results = [found[kind] for found in _told(reports, "requests")]
+    if not results:
+        return None
+    done = sum(found.get(result, 0) for found in results for result in ("ok", "siblings", "not_found"))
+    return done, sum(sum(found.values()) for found in results) - done
+
+
+def _slowest(reports: list[Document], kind: str) -> str:
+    """Format the highest 99th-percentile latency of this `kind` of request in `reports`."""
+    found = [latency[kind]["p99"] for latency in _told(reports, "latency_ms")]
+    return f"{max(known):.3g}" if (known := [each for each in found if each is not None]) else "–"
+
+
+def _told(reports: list[Document], field: str) -> list[Any]:
+    """The values of `field` in the reports that have it."""
+    return [report[field] for report in reports if report.get(field) is not None]
+
+
+def _state(reports: list[Document]) -> Text:
+    if len(reports) == 1:
+        return coloured_state(reports[0]["state"])
+    other = [report["state"] for report in reports if report["state"] != "up"]
+    up = len(reports) - len(other)
+    if not other:
+        return coloured_state("up") + f" ({up} of {up})"
+    return coloured_state(other[0]) + f" ({up} of {len(reports)} up)"
+
+
+def _seen_as(opinions: list[Document | None]) -> Text:
+    """Format the worst state and the highest latency that the answering node has observed for these nodes."""
+    others = [opinion for opinion in opinions if opinion is not None]
+    itself = ["itself"] if len(others) < len(opinions) else []
+    if not others:
+        return Text("itself")
+    state = next((opinion["state"] for opinion in others if opinion["state"] != "up"), "up")
+    latency_ms = max(opinion["latency_ms"] for opinion in others)
+    latency = [f"{latency_ms:.1f} ms"] if latency_ms and state != "down" else []
+    return Text(", ").join([*map(Text, itself), coloured_state(state), *map(Text, latency)])
+
+
+def _in_flight(reports: list[Document]) -> str:
+    running, limits = _told(reports, "in_flight_requests"), _told(reports, "requests_in_flight_max")
+    if not running:
+        return "–"
+    return f"{sum(running)} of {sum(limits)}" if len(limits) == len(running) else str(sum(running))
+
+
+def _compared(found: list[Document]) -> str:
+    """Format the anti-entropy progress of these nodes: the partitions compared, and the time of a full round."""
+    if not found:
+        return "–"
+    oldest = [one["all_compared_within_s"] for one in found]
+    if None in oldest:
+        return f"{sum(one['compared'] for one in found)} of {sum(one['partitions'] for one in found)}"
+    return f"all within {duration_text(max(oldest))}"

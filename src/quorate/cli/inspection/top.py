@@ -8,10 +8,9 @@ from typing import Any, Final
 import click
 
 from quorate.base.plain_text import printable_line
-from quorate.cli.common.durations import Duration
-from quorate.cli.common.options import node_options
+from quorate.cli.common.options import Duration
 from quorate.cli.connections.cluster_link import pause
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document, show_line, show_table, size_text, table_of
 from quorate.node.reports.activity import TOP_MAX
 
@@ -31,14 +30,14 @@ _LISTS: Final = ("hot_keys", "large_keys", "slow_commands")
     help="Wait this long for the search for large keys.",
 )
 @node_options
-def top_command(limit: int, wait: int, node: str, password: str | None, as_json: bool) -> None:
+def top_command(limit: int, wait: int, cluster: Cluster, as_json: bool) -> None:
     """Show the hottest keys, the largest keys and the slowest commands of the cluster.
 
     Hot keys are estimated from a sample of the last minute's requests. Slow commands are from the last hour. Nodes
     search their disks for large keys in the background, and the search continues after this command has ended.
     """
     ends_s = time.monotonic() + wait
-    with Link(node, password) as link:
+    with cluster.link() as link:
         document = link.document("KV.TOP")
         while document["searched"] < 1 and time.monotonic() < ends_s:
             pause()

@@ -19,18 +19,18 @@ import click
 import msgspec
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
-from quorate.cli.common.confirmation import (
+from quorate.cli.common.options import (
     check_answerable,
+    confirm,
     even_if_running_option,
     remedy_options,
     yes_option,
 )
-from quorate.cli.common.options import node_options
 from quorate.cli.connections import cluster_link
 from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.cli.membership.descriptions import is_granted, plan_text, summary_text
-from quorate.cli.membership.transfers import print_transfers, watch_plan
+from quorate.cli.membership.transfers import is_granted, plan_text, print_transfers, summary_text, watch_plan
 from quorate.cli.output.tables import show_document, show_line, show_table, size_text, table_of
 from quorate.node.store import FIXED_REGION, NO_REMEDY, Remedy
 
@@ -160,13 +160,13 @@ def relocate_command(name: str | None, host: str, zone: str, region: str | None,
 
 @click.command("abort", epilog="\b\nExample:\n  quorate abort")
 @node_options
-def abort_command(node: str, password: str | None, as_json: bool) -> None:
+def abort_command(cluster: Cluster, as_json: bool) -> None:
     """Abort the change of members or buckets that is in progress.
 
     This works until reads have moved to the new replicas (stage 2 in `quorate transfers`). After that, wait until the
     change is complete, and undo it with the opposite change.
     """
-    with ClusterLink(node, password) as link:
+    with ClusterLink(*cluster) as link:
         before = link.ask("KV.TRANSFERS")
         document = link.ask("KV.ABORT", write=True)
     if as_json:
@@ -177,14 +177,14 @@ def abort_command(node: str, password: str | None, as_json: bool) -> None:
     print_transfers(document)
 
 
-def _change(change: dict[str, Any], node: str, password: str | None, as_json: bool, yes: bool, plan_only: bool) -> int:
+def _change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, plan_only: bool) -> int:
     """Plan, confirm, commit and follow a change; returns the exit code."""
     if not plan_only:
         check_answerable(yes, as_json)
-    with ClusterLink(node, password) as link:
+    with ClusterLink(*cluster) as link:
         if plan_only:
-            plan = _planned(link, change)
-            _show(plan, change, as_json)
+            plan = link.question("KV.PLAN", json.dumps(change))
+            show_document(plan, as_json, lambda shown: print_plan(shown, summary_text(change, shown)))
             return OK
         link.learn_members()
         for _ in range(PLANS_MAX):
@@ -213,11 +213,6 @@ def _removal(
     return _change(change, **how)
 
 
-def _planned(link: ClusterLink, change: dict[str, Any]) -> dict[str, Any]:
-    plan: dict[str, Any] = link.question("KV.PLAN", json.dumps(change))
-    return plan
-
-
 def _wait_for_others(link: ClusterLink) -> None:
     """Wait until no change is in progress."""
     while (document := link.question("KV.TRANSFERS"))["plan"] is not None:
@@ -234,15 +229,14 @@ def _begin(
     """
     plan: dict[str, Any] = {}
     try:
-        plan = _planned(link, change)
+        plan = link.question("KV.PLAN", json.dumps(change))
         if plan.get("blocked"):
             click.echo(f"nothing was changed. {'; '.join(plan['blocked'])}", err=True)
             raise click.exceptions.Exit(ERROR)
         if not as_json:
             print_plan(plan, summary_text(change, plan))
-        if not yes and not click.confirm("Begin it?", err=True):
-            click.echo("nothing was changed", err=True)
-            raise click.exceptions.Exit(ERROR)
+        if not yes:
+            confirm("Begin it?")
         return plan, link.question("KV.COMMIT", plan["id"], json.dumps(change), write=True)
     except CallerError:
         now = _change_since(link, plan)
@@ -295,10 +289,6 @@ def _look_on(
         click.echo(f"plan {plan['id']} {text}", err=True)
         return ERROR
     return OK
-
-
-def _show(plan: dict[str, Any], change: dict[str, Any], as_json: bool) -> None:
-    show_document(plan, as_json, lambda plan: print_plan(plan, summary_text(change, plan)))
 
 
 def print_plan(plan: dict[str, Any], what: str) -> None:

@@ -15,15 +15,15 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Member
-from quorate.cli.common.confirmation import (
+from quorate.cli.common.options import (
     check_answerable,
+    end_unchanged,
     even_if_running_option,
     remedy_options,
     yes_option,
 )
-from quorate.cli.common.options import node_options
 from quorate.cli.connections.cluster_link import ClusterLink
-from quorate.cli.exit_codes import ERROR
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.membership.transfers import print_transfers
 from quorate.node.membership.workers import called
 from quorate.node.store import NO_REMEDY, Remedy
@@ -45,8 +45,7 @@ def force_command(
     even_if_running: bool,
     delete_buckets: tuple[str, ...],
     accept_partial_transactions: bool,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
     yes: bool,
 ) -> None:
@@ -66,7 +65,7 @@ def force_command(
     check_answerable(yes, as_json)
     remedy = Remedy(delete_buckets, accept_partial_transactions)
     chosen = () if remedy == NO_REMEDY else ("REMEDY", json.dumps(msgspec.to_builtins(remedy)))
-    with ClusterLink(node, password) as link:
+    with ClusterLink(*cluster) as link:
         members = link.ask("KV.MEMBERS")["members"]
         ring = link.ask("KV.RING")
         staying = _staying(members, lost)
@@ -126,5 +125,4 @@ def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str], warnings: l
         err=True,
     ).strip()
     if typed != WORD and not (len(typed) >= ID_DIGITS_MIN and cluster_id.startswith(typed)):
-        click.echo("nothing was changed", err=True)
-        raise click.exceptions.Exit(ERROR)
+        end_unchanged()

@@ -8,10 +8,8 @@ from typing import Any
 import click
 
 from quorate.base.errors import CallerError
-from quorate.cli.common.confirmation import check_answerable, yes_option
-from quorate.cli.common.options import node_options
-from quorate.cli.connections.link import Link
-from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.common.options import check_answerable, confirm, yes_option
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.inspection.problems import names_text
 from quorate.cli.output.tables import show_document, show_line
 
@@ -23,39 +21,36 @@ def level_command() -> None:
 
 @level_command.command("show")
 @node_options
-def show_command(node: str, password: str | None, as_json: bool) -> None:
+def show_command(cluster: Cluster, as_json: bool) -> None:
     """Show the feature level, and the highest level that each member supports."""
-    show_document(_ask(node, password, "SHOW"), as_json, _print)
+    show_document(_ask(cluster, "SHOW"), as_json, _print)
 
 
 @level_command.command("raise")
 @yes_option
 @node_options
-def raise_command(yes: bool, node: str, password: str | None, as_json: bool) -> int:
+def raise_command(yes: bool, cluster: Cluster, as_json: bool) -> None:
     """Raise the feature level to the highest that all members support.
 
     Run it when all nodes are upgraded and up. Afterwards they use the formats of the new version, and cannot go back to
     the old one. Safe to run repeatedly, under load.
     """
     check_answerable(yes, as_json)
-    if not yes and not click.confirm("Nodes cannot go back to an older version afterwards. Continue?", err=True):
-        click.echo("The feature level was not changed.", err=True)
-        return ERROR
-    show_document(_ask(node, password, "RAISE"), as_json, _print)
-    return OK
+    if not yes:
+        confirm("Nodes cannot go back to an older version afterwards. Continue?")
+    show_document(_ask(cluster, "RAISE"), as_json, _print)
 
 
-def _ask(node: str, password: str | None, action: str) -> Any:
-    with Link(node, password) as link:
-        try:
-            return link.document("KV.LEVEL", action, write=action == "RAISE")
-        except CallerError as error:
-            if "unknown command" not in str(error):
-                raise
-            raise CallerError(
-                f"the node at {node} runs Quorate 0.1, which has no feature levels. Stop all nodes, then start them "
-                "with this version"
-            ) from None
+def _ask(cluster: Cluster, action: str) -> Any:
+    try:
+        return cluster.document("KV.LEVEL", action, write=action == "RAISE")
+    except CallerError as error:
+        if "unknown command" not in str(error):
+            raise
+        raise CallerError(
+            f"the node at {cluster.node} runs Quorate 0.1, which has no feature levels. Stop all nodes, then start "
+            "them with this version"
+        ) from None
 
 
 def _print(document: dict[str, Any]) -> None:

@@ -1,28 +1,20 @@
 """`transfers`: the change of members or buckets in progress, and what it is waiting for.
 
-`following` shows the progress bar for all commands that follow a change: on stderr, and only on a terminal. Ctrl-C ends
-the command, and the nodes continue with the plan.
+`watch_plan` shows the progress bar for all commands that follow a change: on stderr, and only on a terminal. Ctrl-C
+ends the command, and the nodes continue with the plan.
 """
 
 from __future__ import annotations
 
-import contextlib
 import sys
 import time
-from collections.abc import Callable, Iterator
 from typing import Any
 
 import click
 
-from quorate.cli.common.options import node_options
+from quorate.base.plain_text import printable_line
 from quorate.cli.connections.cluster_link import ClusterLink
-from quorate.cli.membership.descriptions import (
-    PlanProgress,
-    plan_text,
-    rate_text,
-    stage_text,
-    waits_of,
-)
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import (
     duration_text,
     progress_bar,
@@ -33,10 +25,16 @@ from quorate.cli.output.tables import (
     size_text,
     table_of,
 )
+from quorate.node.membership.workers import split_worker_name
 
 WAITS_SHOWN_MAX = 20
-
-OnProgress = Callable[[dict[str, Any]], None]
+RANGES_LENGTH_MAX = 40
+BUCKETS_SHOWN_MAX = 3
+_STAGES = {
+    "connect": "new members connect; reads and writes still use the old replicas",
+    "read old": "stage 1 of 2: writes go to the old and new replicas, reads to the old; new replicas are filled",
+    "read new": "stage 2 of 2: writes go to the old and new replicas, reads to the new",
+}
 
 
 @click.command(
@@ -44,12 +42,12 @@ OnProgress = Callable[[dict[str, Any]], None]
 )
 @click.option("--watch", is_flag=True, help="Show progress until the change is complete.")
 @node_options
-def transfers_command(watch: bool, node: str, password: str | None, as_json: bool) -> None:
+def transfers_command(watch: bool, cluster: Cluster, as_json: bool) -> None:
     """Show the change of members or buckets that is in progress: its stage, and what it waits for.
 
     With --watch, --json prints one result, when the change has ended.
     """
-    with ClusterLink(node, password) as link:
+    with ClusterLink(*cluster) as link:
         document = link.ask("KV.TRANSFERS")
         if watch and document["plan"] is not None:
             document = watch_plan(link, document)
@@ -61,17 +59,19 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
 
     On Ctrl-C it reports that the plan continues, and raises `KeyboardInterrupt`.
     """
-    plan = document["plan"]
+    plan, progress = document["plan"], PlanProgress()
     shown: dict[str, bool] = {}
     _warn(document, shown)
     try:
         link.learn_members()
-        with following(plan_text(document)) as on_progress:
+        if sys.stderr.isatty():
+            click.echo(plan_text(document), err=True)
+        with progress_bar(1.0, width=20) as show_bar:
 
             def ended(found: dict[str, Any]) -> bool:
                 if found["plan"] == plan:
                     _warn(found, shown)
-                    on_progress(found)
+                    show_bar(*progress.told(found, time.monotonic()))
                 return bool(found["plan"] != plan)
 
             return link.until(ended, "KV.TRANSFERS", document["ring_version"])
@@ -89,16 +89,6 @@ def _warn(document: dict[str, Any], shown: dict[str, bool]) -> None:
         if obstacle not in shown:
             shown[obstacle] = True
             click.secho(obstacle, fg="yellow", err=True)
-
-
-@contextlib.contextmanager
-def following(title: str) -> Iterator[OnProgress]:
-    """Show a progress bar with `title` if stderr is a terminal, and yield the function that updates it."""
-    if sys.stderr.isatty():
-        click.echo(title, err=True)
-    with progress_bar(1.0, width=20) as show:
-        progress = PlanProgress()
-        yield lambda document: show(*progress.told(document, time.monotonic()))
 
 
 def print_transfers(document: dict[str, Any]) -> None:
@@ -131,3 +121,159 @@ def _row(member: dict[str, Any]) -> list[str]:
     seconds = member["seconds_left"]
     time_left = "unknown" if seconds is None else f"about {duration_text(seconds)}"
     return [name, "not yet", left, time_left, rate_text(member["bytes_per_s"]), received, version]
+
+
+def change_text(document: dict[str, Any]) -> str:
+    """The nodes that join and leave in a plan: "n4 joins, n1 leaves"."""
+    parts = [f"{name} joins" for name in document["joining"]]
+    parts += [f"{name} leaves" for name in document["leaving"]]
+    parts += [bucket_text(change) for change in document.get("buckets", [])[:BUCKETS_SHOWN_MAX]]
+    if len(document.get("buckets", [])) > BUCKETS_SHOWN_MAX:
+        parts.append("more buckets change")
+    return ", ".join(parts) or "weights, hosts or zones change"
+
+
+def bucket_text(change: dict[str, Any]) -> str:
+    """Describe a change of a bucket: "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2"."""
+    what = "the default" if change["bucket"] is None else printable_line(change["bucket"])
+    return f"{what} changes from {quorum_text(change['before'])} to {quorum_text(change['after'])}"
+
+
+def quorum_text(quorum: dict[str, Any]) -> str:
+    """Format a quorum as "n=3 r=2 w=2", with the bucket's regions and conflicts if `quorum` has them."""
+    names = ("n", "r", "w", "regions", "placement", "conflicts")
+    return " ".join(f"{name}={quorum[name]}" for name in names if name in quorum)
+
+
+def plan_text(document: dict[str, Any]) -> str:
+    """A summary of the KV.TRANSFERS document in one line."""
+    version = f"ring version {document['ring_version']}" + (", forced" if document.get("forced") else "")
+    if document["plan"] is None:
+        return f"no change in progress ({version})"
+    return f"plan {document['plan']} is under way: {change_text(document)} ({version})"
+
+
+def stage_text(document: dict[str, Any]) -> str:
+    return _STAGES.get(document["stage"], f"stage: {document['stage']}")
+
+
+class PlanProgress:
+    """Tracks the progress of a plan over successive KV.TRANSFERS documents.
+
+    A member stops reporting its received bytes when it has finished, so the highest figure of each is kept. If the
+    nodes report no remaining time, it is estimated from the rate of completed partitions.
+    """
+
+    def __init__(self) -> None:
+        self._wanted: dict[str, int] = {}
+        self._first: tuple[float, int] | None = None
+
+    def told(self, document: dict[str, Any], now_s: float) -> tuple[float, str]:
+        """Take in a new document. Return the share of the data that has been copied, from 0 to 1, and a progress
+        text."""
+        members = document["members"]
+        if document["stage"] != "read old":
+            return 1.0, _stage_and_wait(document)
+        for member in members:
+            name = member["name"]
+            self._wanted[name] = max(self._wanted.get(name, 0), member.get("partitions") or 0)
+        wanted = sum(self._wanted.values())
+        bootstrap = [member for member in members if member.get("filled") is False]
+        left = sum(member.get("partitions_left") or 0 for member in bootstrap)
+        if self._first is None:
+            self._first = (now_s, left)
+        fraction = max(0.0, (wanted - left) / wanted) if wanted else 1.0
+        if left == 0:
+            return fraction, _stage_and_wait(document)
+        names = ", ".join(member["name"] for member in bootstrap if member.get("partitions_left"))
+        rate = rate_text(sum(member.get("bytes_per_s") or 0 for member in bootstrap))
+        return fraction, f"{names}: {left} partitions left, {rate}, {self._time_left(bootstrap, left, now_s)}"
+
+    def _time_left(self, bootstrap: list[dict[str, Any]], left: int, now_s: float) -> str:
+        """Estimate the remaining time. Members bootstrap in parallel, so the slowest one decides."""
+        told = [member.get("seconds_left") for member in bootstrap]
+        known = [seconds for seconds in told if seconds is not None]
+        if len(known) < len(told):
+            assert self._first is not None, "there is a first document"
+            since_s, gone = now_s - self._first[0], self._first[1] - left
+            known = [left * since_s / gone] if gone > 0 and since_s > 0 else []
+        return f"about {duration_text(max(known))} left" if known else "time left unknown"
+
+
+def _stage_and_wait(document: dict[str, Any]) -> str:
+    return ", ".join([stage_text(document).split(":", maxsplit=1)[0], *waits_of(document)[:1]])
+
+
+def rate_text(bytes_per_s: float) -> str:
+    return f"{size_text(int(bytes_per_s))}/s"
+
+
+def waits_of(document: dict[str, Any]) -> list[str]:
+    """Return one line for each thing that the plan in `document` is waiting for."""
+    found: list[str] = list(document.get("waiting", []))
+    for member in document["members"]:
+        for wait in member.get("waits_for", []):
+            members = ", ".join(wait["members"]) or "nobody"
+            what = f"partitions {_shortened(wait['partitions'])} from {members}: " if wait["partitions"] else ""
+            found.append(f"{member['name']}: {what}{wait['reason']}")
+    return found
+
+
+def _shortened(ranges: str) -> str:
+    """Shorten a long list of partition ranges for the screen. The JSON output has the whole list."""
+    if len(ranges) <= RANGES_LENGTH_MAX:
+        return ranges
+    return ranges[:RANGES_LENGTH_MAX].rsplit(" ", 1)[0] + " …"
+
+
+def is_granted(change: dict[str, Any], plan: dict[str, Any], document: dict[str, Any]) -> bool:
+    """True if the KV.MEMBERS document from after the end of `plan` shows what `change` asked for.
+
+    A node that is joining by a later plan does not count.
+    """
+    there = [member for member in document["members"] if member["side"] != "joins"]
+    if change["kind"] in ("weight", "relocate"):
+        named = [member for member in there if _is_called(member, change["node"])]
+        wanted = {label: change[label] for label in ("weight", "host", "zone") if change.get(label)}
+        return bool(named) and all(member[label] == wanted[label] for member in named for label in wanted)
+    ids = {member["id"] for member in there}
+    if change["kind"] == "join":
+        return all(member["id"] in ids for member in plan["joining"])
+    return not any(member["id"] in ids for member in plan["leaving"])
+
+
+def _is_called(member: dict[str, Any], name: str) -> bool:
+    """True if `name` is the name of `member`, its short name, or the name of its host of workers."""
+    host_name, _ = split_worker_name(member["name"]) or (member["name"], 0)
+    return name in (member["name"], member["id"], host_name) or host_name.startswith(f"{name}.")
+
+
+def summary_text(change: dict[str, Any], plan: dict[str, Any]) -> str:
+    """Describe a requested change: "n4 joins", or "n4 (n4.1, n4.2) joins" for a host with several workers."""
+    gone = " (it has stopped for good)" if change.get("stopped") else ""
+    if change["kind"] == "rename":
+        return f"region {change['region'] or 'without a name'} is now called {change['by']}"
+    if "region" in change:
+        names = ", ".join(member["name"] for member in [*plan["joining"], *plan["leaving"]])
+        what = "joins" if change["kind"] == "join" else "leaves"
+        return f"region {change['region']} {what}{gone}: {names}"
+    match change["kind"]:
+        case "join":
+            return f"{_with_workers(change['node'], plan, 'joining')} joins"
+        case "leave":
+            return f"{_with_workers(change['node'], plan, 'leaving')} leaves{gone}"
+        case "replace":
+            by = _with_workers(change["by"], plan, "joining")
+            return f"{by} takes the place of {_with_workers(change['node'], plan, 'leaving')}{gone}"
+        case "relocate":
+            places = [f"{label} {change[label]}" for label in ("host", "zone") if change[label]]
+            return f"{change['node']} is now in {' and '.join(places)}"
+        case _:
+            return f"{change['node']} gets the weight {change['weight']}"
+
+
+def _with_workers(name: str, plan: dict[str, Any], side: str) -> str:
+    names = [member["name"] for member in plan[side]]
+    parts = [split_worker_name(each) for each in names]
+    is_host = bool(parts) and all(part is not None and part[0] == name for part in parts)
+    return f"{name} ({', '.join(names)})" if is_host else name

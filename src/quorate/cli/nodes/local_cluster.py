@@ -22,17 +22,14 @@ import msgspec
 from quorate.base.errors import StartupError
 from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
-from quorate.cli.common.program_name import program_name
-from quorate.cli.nodes.supervisor import NodeSpec
+from quorate.cli.nodes.supervisor import NodeSpec, program_name
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.net.address import join_address, split_address
 from quorate.node.membership.workers import by_host, worker_name
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.configuration import EngineName, check_grace, check_partitions
-from quorate.server.directory.data_directory import new_id
-from quorate.server.directory.newer_data import refuse_newer
-from quorate.server.directory.worker_directory import WORKERS_FILE
+from quorate.server.directory.data_directory import WORKERS_FILE, new_id, refuse_newer
 from quorate.server.network.client_ports import bind
 from quorate.server.settings.addresses import LOOPBACK
 

@@ -9,11 +9,9 @@ from typing import Any
 import click
 
 from quorate.base.limits import WORKERS_MAX
-from quorate.cli.common.durations import Duration
-from quorate.cli.common.options import cluster_password_option
-from quorate.cli.common.paths import LocalPath
+from quorate.cli.common.options import Duration, LocalPath, cluster_password_option
 from quorate.server.configuration import NodeConfiguration, load_configuration
-from quorate.server.directory.worker_directory import WORKERS_FILE
+from quorate.server.directory.data_directory import WORKERS_FILE
 
 
 @click.command(

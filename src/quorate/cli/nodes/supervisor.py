@@ -13,10 +13,11 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 import signal
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -25,7 +26,7 @@ import click
 import msgspec
 
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.cli.nodes.up_control import Control
+from quorate.node.reports.local_control import ACTIONS, MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal, LocalState
 from quorate.server.directory.data_directory import read_retirement
 from quorate.server.runtime.output import STDERR, STDOUT, LineWriter
 from quorate.server.runtime.stopping import watch_terminal
@@ -34,6 +35,9 @@ STOP_TIMEOUT_S = 28.0
 """How long a node has to stop before it is killed. It may drain its clients for 24 s, and then closes its store."""
 LINE_BYTES_MAX = 1024 * 1024
 _COLOURS = ("cyan", "magenta", "green", "yellow", "blue", "bright_cyan", "bright_magenta", "bright_green")
+PROGRAM = "quorate"
+END_TIMEOUT_S = 5.0
+"""How long to wait for a killed process to exit."""
 
 
 class NodeSpec(msgspec.Struct, frozen=True):
@@ -339,3 +343,98 @@ async def _lines(stream: asyncio.StreamReader) -> Any:
 
 def _coloured() -> bool:
     return sys.stderr.isatty() and "NO_COLOR" not in os.environ
+
+
+def program_name() -> str:
+    """Return `quorate` if the shell would find this program by that name, or else the path by which it was started.
+
+    Messages contain commands to copy, and `make run` starts a program that is not on the PATH.
+    """
+    started_as = Path(sys.argv[0])
+    if started_as.name != PROGRAM or not started_as.is_file():
+        return PROGRAM  # The program was started as a module or by a test, so it has no path of its own.
+    found = shutil.which(PROGRAM)
+    if found is not None and Path(found).samefile(started_as):
+        return PROGRAM
+    try:
+        near = os.path.relpath(started_as)
+    except ValueError:
+        return str(started_as)
+    return str(started_as) if near.startswith("..") else near
+
+
+class Control:
+    """Injects the faults that clients request through a node of `quorate up` (`node.reports.local_control`).
+
+    `start` restarts one of `children`, and `say` prints a line. A node cuts its own connections, because doing so from
+    outside would need special privileges.
+    """
+
+    def __init__(
+        self,
+        children: Callable[[], dict[str, Child]],
+        start: Callable[[str], Awaitable[None]],
+        say: Callable[[str], None],
+    ) -> None:
+        self._children = children
+        self._start = start
+        self._say = say
+
+    async def answer(self, asker: Child, question: dict[str, Any]) -> None:
+        """Carry out `question`, and reply to the node that sent it."""
+        name, action = question.get("node"), question.get("action")
+        result: LocalNodes | LocalRefusal = self.nodes()
+        if name is not None or action is not None:
+            result = await self._act(str(name), str(action))
+        what = "refusal" if isinstance(result, LocalRefusal) else "answer"
+        _tell(asker, {"id": question.get("id"), what: result})
+
+    def nodes(self) -> LocalNodes:
+        return LocalNodes([LocalNode(name, state_of(child)) for name, child in self._children().items()])
+
+    async def _act(self, name: str, action: str) -> LocalNodes | LocalRefusal:
+        child = self._children().get(name)
+        if child is None or action not in ACTIONS:
+            known = ", ".join(self._children())
+            return LocalRefusal("unknown", f"no node called '{name[:64]}' runs here; there are: {known}")
+        state = state_of(child)
+        if action not in MAY_FOLLOW[state]:
+            possible = ", ".join(MAY_FOLLOW[state])
+            return LocalRefusal("refused", f"{name} is {state}: it cannot {action}, only {possible}")
+        self._say(f"{name}: {action}, as was asked over HTTP.")
+        match action:
+            case "pause":
+                child.process.send_signal(signal.SIGSTOP)
+                child.paused = True
+            case "resume":
+                child.process.send_signal(signal.SIGCONT)
+                child.paused = False
+            case "kill":
+                child.killed = True
+                child.process.kill()
+                try:
+                    await asyncio.wait_for(child.ended.wait(), END_TIMEOUT_S)
+                except TimeoutError:
+                    return LocalRefusal("unavailable", f"{name} was killed and is still there; see what `up` prints")
+            case "start":
+                await self._start(name)
+            case "cut" | "heal":
+                _tell(child, {"do": action})
+                child.cut = action == "cut"
+        return self.nodes()
+
+
+def state_of(child: Child) -> LocalState:
+    if child.ended.is_set():
+        return "ended"
+    if child.paused:
+        return "paused"
+    if not child.ready:
+        return "starting"
+    return "cut" if child.cut else "running"
+
+
+def _tell(child: Child, document: dict[str, Any]) -> None:
+    stdin = child.process.stdin
+    if stdin is not None and not child.ended.is_set() and not stdin.is_closing():
+        stdin.write(msgspec.json.encode(document) + b"\n")

@@ -10,16 +10,13 @@ from typing import Any
 import click
 
 from quorate.base.limits import WORKERS_MAX
-from quorate.cli.common.durations import Duration
-from quorate.cli.common.options import cluster_password_option
-from quorate.cli.common.paths import LocalPath
-from quorate.cli.common.program_name import program_name
+from quorate.cli.common.options import Duration, LocalPath, cluster_password_option
 from quorate.cli.nodes.local_cluster import NODES_MAX, PROCESSES_MAX, LocalCluster, plan_cluster
-from quorate.cli.nodes.supervisor import Child, RunOptions, Supervisor
+from quorate.cli.nodes.supervisor import Child, RunOptions, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
 from quorate.node.membership.workers import by_host
 from quorate.server.cluster.cluster_file import mark_served
-from quorate.server.directory.private_files import close_to_others, keep_private
+from quorate.server.directory.data_directory import close_to_others, keep_private
 
 _KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
 """Environment variables that the nodes do not inherit, because they read both values from the cluster file."""

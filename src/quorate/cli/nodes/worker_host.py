@@ -29,8 +29,7 @@ import click
 
 from quorate.base.errors import StartupError
 from quorate.base.plain_text import shell_word
-from quorate.cli.common.program_name import program_name
-from quorate.cli.nodes.supervisor import Child, NodeSpec, RunOptions, Supervisor
+from quorate.cli.nodes.supervisor import Child, NodeSpec, RunOptions, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
 from quorate.net.address import PORT_MAX, join_address
 from quorate.node.membership.workers import worker_name
@@ -44,10 +43,14 @@ from quorate.server.cluster.identity import (
     refuse_used,
 )
 from quorate.server.configuration import NAME_LENGTH_MAX, NodeConfiguration
-from quorate.server.directory.data_directory import DataDirectory
-from quorate.server.directory.newer_data import refuse_newer
-from quorate.server.directory.private_files import keep_private
-from quorate.server.directory.worker_directory import HostFile, read_host_file, write_host_file
+from quorate.server.directory.data_directory import (
+    DataDirectory,
+    HostFile,
+    keep_private,
+    read_host_file,
+    refuse_newer,
+    write_host_file,
+)
 from quorate.server.network.client_ports import bind
 from quorate.server.settings.addresses import parse_address
 from quorate.server.settings.own_addresses import settle_addresses

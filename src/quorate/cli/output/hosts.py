@@ -1,11 +1,20 @@
-"""Shows a host with several workers as one line, with one address range."""
+"""Shortens hosts on screen: the workers of one share a line, and long names lose their common suffix.
+
+Names such as quorate-17.quorate.production.svc.cluster.local would fill a table. Commands that take a node name also
+accept the short one (`node.membership.workers`). Commands in `backquotes` stay unchanged, because they may contain
+addresses.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
 
 from quorate.base.errors import CallerError
 from quorate.net.address import join_address, split_address
+
+_FIELDS = ("name", "host", "client_address", "peer_address")
 
 
 def host_lines(hosts: Sequence[tuple[str, Sequence[Mapping[str, str]]]]) -> list[str]:
@@ -28,3 +37,51 @@ def addresses_text(addresses: Sequence[str]) -> str:
     if len(parts) > 1 and parts == [(host, first + place) for place in range(len(parts))]:
         return f"{join_address(host, first)}-{parts[-1][1]}"
     return ", ".join(addresses)
+
+
+def shortened(document: Any) -> tuple[Any, list[str]]:
+    """Return `document` with the common domain removed from its names, hosts and addresses, and the removed domains."""
+    found: dict[str, set[str]] = {field: set() for field in _FIELDS}
+    for field, text in _texts(document):
+        found[field].add(text.rpartition(":")[0] if field.endswith("_address") else text)
+    ends = sorted({end for names in found.values() if (end := common_end(names))}, key=len, reverse=True)
+    if not ends:
+        return document, []
+    pattern = re.compile(rf"(?<=[\w-])(?:{'|'.join(map(re.escape, ends))})(?![\w-])")
+    return _without(document, pattern), ends
+
+
+def common_end(names: Iterable[str]) -> str:
+    """The domain that these host names share, with its dot. Empty if there is none, or if they are IP addresses."""
+    labels = [name.split(".") for name in names]
+    shared = 0
+    while len(labels) > 1 and all(len(each) > shared + 1 for each in labels):
+        if len({each[-1 - shared] for each in labels}) > 1:
+            break
+        shared += 1
+    if not shared or labels[0][-1].isdigit():
+        return ""
+    return "." + ".".join(labels[0][-shared:])
+
+
+def _texts(document: Any) -> Iterator[tuple[str, str]]:
+    """Yield the name and value of every field in `document` that contains a host name."""
+    for value in document.values() if isinstance(document, dict) else document:
+        if isinstance(value, dict | list):
+            yield from _texts(value)
+    if isinstance(document, dict):
+        for field in _FIELDS:
+            if isinstance(document.get(field), str):
+                yield field, document[field]
+
+
+def _without(document: Any, pattern: re.Pattern[str]) -> Any:
+    if isinstance(document, str):
+        parts = document.split("`")
+        parts[::2] = [pattern.sub("", part) for part in parts[::2]]
+        return "`".join(parts)
+    if isinstance(document, list):
+        return [_without(each, pattern) for each in document]
+    if isinstance(document, dict):
+        return {_without(name, pattern): _without(value, pattern) for name, value in document.items()}
+    return document

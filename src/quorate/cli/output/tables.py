@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.base.plain_text import printable, printable_line
-from quorate.cli.output.short_names import shortened
+from quorate.cli.output.hosts import shortened
 
 if TYPE_CHECKING:
     from rich.table import Table

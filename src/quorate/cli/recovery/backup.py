@@ -2,6 +2,8 @@
 
 The command starts the nodes' work, follows it, and adds up the results. Each node writes to its own disk, or to shared
 storage that all nodes reach by the same path.
+
+Multi-key transactions pause while the nodes copy their stores, so that a backup has each one whole or not at all.
 """
 
 from __future__ import annotations
@@ -9,9 +11,10 @@ from __future__ import annotations
 import difflib
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,13 +22,12 @@ import click
 
 from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError
 from quorate.base.plain_text import printable
-from quorate.cli.common.options import json_option, node_options
+from quorate.cli.common.options import json_option
 from quorate.cli.common.s3 import PathOrS3, temporary_folder, transfer_bar
 from quorate.cli.connections.cluster_link import pause
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text, table_of
-from quorate.cli.recovery.transaction_pause import transactions_paused
 from quorate.node.membership.plans.region_changes import buckets_elsewhere
 from quorate.node.restore.backups import ID_FORMAT, KEEP_MAX
 from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
@@ -35,9 +37,13 @@ from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup,
 
 NODES_AT_ONCE: Final = 1_024
 """All nodes are asked concurrently, up to this many, so that their copies are from nearly the same time."""
+_RESTARTED: Final = {"state": "failed", "reason": "the node was restarted"}
 _SYNONYMS: Final = {"ls": "backup list", "check": "backup verify", "help": "backup --help", "restore": "restore"}
 
 folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
+_REPLY_TIMEOUT_S: Final = 3.0
+"""The wait for a node's reply. It is shorter than a pause, so one silent node cannot let the others' pauses expire."""
+_RENEW_INTERVAL_S: Final = 1.0
 
 
 class _BackupGroup(click.Group):
@@ -95,8 +101,7 @@ def create_command(
     keep: int | None,
     full: bool,
     region: str | None,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> int:
     """Write a backup to DEST. This is what `quorate backup DEST` does.
@@ -110,16 +115,15 @@ def create_command(
     """
     began, backup_id = time.monotonic(), time.strftime(ID_FORMAT, time.gmtime())
     path = str(folder.absolute() if isinstance(folder, Path) else folder)
-    with Link(node, password) as link:
-        members = everyone = link.document("KV.RING")["members"]
+    members = everyone = cluster.document("KV.RING")["members"]
     if region is not None:
         members = [member for member in members if member.get("region", "") == region]
         if not members:
             raise CallerError(f"no node is in region '{region}'. `quorate members` lists them")
     options = [*(["FULL"] if full else []), *(["REGION"] if region is not None else [])]
     copied = threading.Event()
-    with transactions_paused(everyone, password, copied) as silent:
-        parts = _parts(members, password, ["START", path, backup_id, *options], silent, copied)
+    with transactions_paused(everyone, cluster, copied) as silent:
+        parts = _parts(members, cluster, ["START", path, backup_id, *options], silent, copied)
     document = {
         "id": backup_id,
         "folder": path,
@@ -127,10 +131,10 @@ def create_command(
         "seconds": round(time.monotonic() - began, 1),
     }
     if document["covered"] and "not_in_region" not in document:
-        _record([member for member in everyone if member["name"] not in silent], password, backup_id)
+        _record([member for member in everyone if member["name"] not in silent], cluster, backup_id)
     if keep is not None and document["covered"]:
         done = [member for member in members if parts[member["name"]]["state"] == "done"]
-        document |= _prune(done, password, path, keep, backup_id)
+        document |= _prune(done, cluster, path, keep, backup_id)
     show_document(document, as_json, _print)
     while time.monotonic() - began < 1:  # The next backup needs another id, and ids are whole seconds.
         pause()
@@ -138,7 +142,7 @@ def create_command(
 
 
 def _parts(
-    members: list[dict[str, Any]], password: str | None, start: list[str], silent: set[str], copied: threading.Event
+    members: list[dict[str, Any]], cluster: Cluster, start: list[str], silent: set[str], copied: threading.Event
 ) -> dict[str, dict[str, Any]]:
     """Have all members except the `silent` ones write their parts. Set `copied` once all have copied their stores."""
     found: dict[str, dict[str, Any]] = {
@@ -157,29 +161,17 @@ def _parts(
                 copied.set()
             show_bar(done / max(1, total), f"{size_text(done)}, {len(writing)} nodes are writing")
 
-        asked = [member for member in members if member["name"] not in silent]
-        list(pool.map(lambda member: _part(member, password, start, on_progress), asked))
+        def follow(member: dict[str, Any]) -> None:
+            try:
+                for state in cluster.at(member).job(["KV.BACKUP", *start], ["writing"]):
+                    on_progress(member["name"], state if state.get("id") == start[2] else _RESTARTED)
+            except Forbidden:
+                raise
+            except QuorateError as error:
+                on_progress(member["name"], {"state": "failed", "reason": str(error)})
+
+        list(pool.map(follow, [member for member in members if member["name"] not in silent]))
     return {name: found[name] for name in names}
-
-
-def _part(
-    member: dict[str, Any], password: str | None, start: list[str], on_progress: Callable[[str, dict[str, Any]], None]
-) -> dict[str, Any]:
-    """Start one member's part of the backup, follow its progress, and return its final state."""
-    try:
-        with Link(member["client_address"], password) as link:
-            found: dict[str, Any] = link.document("KV.BACKUP", *start)
-            while found["state"] == "writing":
-                on_progress(member["name"], found)
-                found = link.document("KV.BACKUP", "STATUS")
-            if found.get("id") != start[2]:
-                found = {"state": "failed", "reason": "the node was restarted"}
-    except Forbidden:
-        raise
-    except QuorateError as error:
-        found = {"state": "failed", "reason": str(error)}
-    on_progress(member["name"], found)
-    return found
 
 
 def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, Any]:
@@ -214,24 +206,24 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
     }
 
 
-def _record(members: list[dict[str, Any]], password: str | None, backup_id: str) -> None:
+def _record(members: list[dict[str, Any]], cluster: Cluster, backup_id: str) -> None:
     """Have the members store the time of this good backup. Monitoring uses the latest time that any of them has."""
 
     def send(member: dict[str, Any]) -> None:
-        with suppress(QuorateError), Link(member["client_address"], password) as link:  # It is down, or runs 0.10.
-            link.document("KV.BACKUP", "DONE", backup_id)
+        with suppress(QuorateError):  # It is down, or runs 0.10.
+            cluster.at(member).document("KV.BACKUP", "DONE", backup_id)
 
     with ThreadPoolExecutor(NODES_AT_ONCE) as pool:
         list(pool.map(send, members))
 
 
-def _prune(members: list[dict[str, Any]], password: str | None, path: str, keep: int, good_id: str) -> dict[str, Any]:
+def _prune(members: list[dict[str, Any]], cluster: Cluster, path: str, keep: int, good_id: str) -> dict[str, Any]:
     """Have the members remove old backups. Return the ids of the removed ones, and the error of each that failed."""
     removed: set[str] = set()
     errors: dict[str, str] = {}
     for member in members:
         try:
-            with Link(member["client_address"], password) as link:
+            with cluster.at(member).link() as link:
                 try:
                     reply = link.document("KV.BACKUP", "PRUNE", path, keep, good_id)
                 except CallerError as error:
@@ -343,7 +335,7 @@ def verified_backup(place: Path | ObjectStore, backup_id: str | None) -> Iterato
 
 def _verify(backup: Backup) -> None:
     """Verify the checksums of the backup's files, and then read all its records, with a progress bar."""
-    from quorate.server.backups.verification import read_records  # noqa: PLC0415 - loads RocksDB
+    from quorate.server.backups.reader import read_records  # noqa: PLC0415 - loads RocksDB
 
     with transfer_bar(backup.size_bytes, "verified") as on_bytes:
         verify(backup, on_bytes)
@@ -389,3 +381,42 @@ def _print_verified(document: dict[str, Any]) -> None:
         click.echo(f"key {name} is too large to be restored: merge its siblings, and make another backup")
     if document["problems"]:
         click.echo("`quorate backup DEST --full` makes one that shares no file with damaged ones.")
+
+
+@contextmanager
+def transactions_paused(members: list[dict[str, Any]], cluster: Cluster, copied: threading.Event) -> Iterator[set[str]]:
+    """Pause transactions until `copied` is set. Yield the members that did not answer, which must not write a part."""
+    with ThreadPoolExecutor(len(members)) as pool:
+        answers = list(pool.map(partial(_tell, "DRAIN", cluster), members))
+        if not any(answer and answer["needed"] for answer in answers):
+            yield set()
+            return
+        drained = [member for member, answer in zip(members, answers, strict=True) if answer is not None]
+        answers = list(pool.map(partial(_tell, "FREEZE", cluster), drained))
+        frozen = {member["name"] for member, answer in zip(drained, answers, strict=True) if answer is not None}
+
+        def keep_paused(member: dict[str, Any]) -> None:
+            while not copied.wait(_RENEW_INTERVAL_S):
+                _tell("RENEW", cluster, member)
+            _tell("END", cluster, member)
+
+        for member in drained:
+            pool.submit(keep_paused, member)
+        try:
+            yield {member["name"] for member in members} - frozen
+        finally:
+            copied.set()
+
+
+def _tell(stage: str, cluster: Cluster, member: dict[str, Any]) -> dict[str, Any] | None:
+    """Send one `stage` of the pause to `member`. Return its reply, or None if it did not answer."""
+    try:
+        with cluster.at(member).link(_REPLY_TIMEOUT_S) as link:
+            answer: dict[str, Any] = link.document("KV.BACKUP", "PAUSE", stage)
+            return answer
+    except Forbidden:
+        raise
+    except CallerError:  # This node cannot write backups, so it needs no pause.
+        return {"needed": False}
+    except QuorateError:
+        return None

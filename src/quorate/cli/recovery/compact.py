@@ -8,8 +8,7 @@ from typing import Any
 import click
 
 from quorate.base.errors import CallerError, Forbidden, QuorateError
-from quorate.cli.common.options import node_options
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text, table_of
 
@@ -17,21 +16,20 @@ from quorate.cli.output.tables import progress_bar, show_document, show_table, s
 @click.command("compact", epilog="\b\nExamples:\n  quorate compact\n  quorate compact n2 --json | jq .freed_bytes")
 @click.argument("names", nargs=-1, metavar="[NAME]...")
 @node_options
-def compact_command(names: tuple[str, ...], node: str, password: str | None, as_json: bool) -> int:
+def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> int:
     """Rewrite the files of the named nodes, or of all nodes, without deleted and replaced values.
 
     Nodes do this automatically when it is worth the cost. Tombstones stay until `grace` has passed. Safe to run
     repeatedly, under load. Exits with 5 if a node was unreachable.
     """
-    with Link(node, password) as link:
-        addresses = {member["name"]: member["client_address"] for member in link.document("KV.RING")["members"]}
-    if unknown := [name for name in names if name not in addresses]:
+    members = {member["name"]: member for member in cluster.document("KV.RING")["members"]}
+    if unknown := [name for name in names if name not in members]:
         raise CallerError(f"no member is named {unknown[0]!r}. `quorate members` lists them")
-    chosen = list(dict.fromkeys(names or addresses))
+    chosen = list(dict.fromkeys(names or members))
     nodes: dict[str, dict[str, Any]] = {}
     with progress_bar(len(chosen)) as show_bar:
         for finished, name in enumerate(chosen):
-            for found in _compaction(addresses[name], password):
+            for found in _compaction(cluster.at(members[name])):
                 nodes[name] = found
                 share = found.get("done", 0) / found.get("total", 1)
                 show_bar(finished + share, f"{name}: {found['state']}, {_size(found.get('bytes'))}")
@@ -41,15 +39,10 @@ def compact_command(names: tuple[str, ...], node: str, password: str | None, as_
     return OK if states == {"done"} else ERROR if "failed" in states else UNAVAILABLE
 
 
-def _compaction(address: str, password: str | None) -> Iterator[dict[str, Any]]:
-    """Start a compaction on the node at `address`, and yield its progress until it has ended."""
+def _compaction(node: Cluster) -> Iterator[dict[str, Any]]:
+    """Start a compaction on `node`, and yield its progress until it has ended."""
     try:
-        with Link(address, password) as link:
-            found = link.document("KV.COMPACT", "START")
-            while found["state"] == "compacting":
-                yield found
-                found = link.document("KV.COMPACT", "STATUS")
-            yield found
+        yield from node.job(["KV.COMPACT", "START"], ["compacting"])
     except Forbidden:
         raise
     except CallerError as error:

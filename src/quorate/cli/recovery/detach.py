@@ -7,9 +7,7 @@ from pathlib import Path
 
 import click
 
-from quorate.cli.common.confirmation import check_answerable, yes_option
-from quorate.cli.common.paths import LocalPath
-from quorate.cli.exit_codes import ERROR
+from quorate.cli.common.options import LocalPath, check_answerable, confirm, yes_option
 from quorate.net.address import split_address
 
 
@@ -45,9 +43,8 @@ def detach_command(data: Path, name: str, peers: tuple[str, ...], yes: bool, as_
     """
     check_answerable(yes, as_json)
     addresses = _addresses(peers)
-    if not yes and not click.confirm(f"Is {data} a copy, and will the original cluster never need it?", err=True):
-        click.echo("nothing was changed", err=True)
-        raise click.exceptions.Exit(ERROR)
+    if not yes:
+        confirm(f"Is {data} a copy, and will the original cluster never need it?")
     from quorate.server.cluster.detaching import detach  # noqa: PLC0415 - `--help` loads no engine
 
     identity = detach(data, name, addresses)

@@ -10,65 +10,52 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
 from typing import Any
 
 import click
 
 from quorate.base.errors import Forbidden, QuorateError, Unavailable
 from quorate.cli.common.bucket_names import warn_if_unknown
-from quorate.cli.common.options import bucket_bytes, node_options
-from quorate.cli.connections.link import Link
+from quorate.cli.common.options import bucket_bytes
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, table_of
 
 RUNNING = ("verifying", "comparing")
 
-OnProgress = Callable[[str, dict[str, Any]], None]
-
 
 @click.command("repair", epilog="\b\nExamples:\n  quorate repair\n  quorate repair carts --json | jq .complete")
 @click.argument("bucket", required=False)
 @node_options
-def repair_command(bucket: str | None, node: str, password: str | None, as_json: bool) -> int:
+def repair_command(bucket: str | None, cluster: Cluster, as_json: bool) -> int:
     """Compare all replicas of BUCKET, or of all buckets, and repair damaged or different records.
 
     Safe to run repeatedly, under load. Exits with 5 if a node was unreachable or did not finish.
     """
     arguments = [bucket_bytes(bucket)] if bucket is not None else []
-    with Link(node, password) as link:
-        members = link.document("KV.RING")["members"]
+    members = cluster.document("KV.RING")["members"]
     began = time.monotonic()
     passes: dict[str, dict[str, Any]] = {}
-    with _bar(len(members)) as on_progress:
-        for member in members:
-            passes[member["name"]] = _pass(member, password, arguments, on_progress)
+    with progress_bar(len(members)) as show_bar:
+        for finished, member in enumerate(members):
+            name = member["name"]
+            try:
+                for found in cluster.at(member).job(["KV.REPAIR", "START", *arguments], RUNNING):
+                    passes[name], moved = found, found["received"] + found["sent"]
+                    text = f"{name} is {found['state']}, {moved} records repaired, {found['damaged']} damaged"
+                    show_bar(finished + progress_of(found), text)
+            except Forbidden:
+                raise
+            except QuorateError as error:
+                passes[name] = {"state": "unreachable", "reason": str(error), "complete": False}
     document = summary(passes, time.monotonic() - began)
     show_document(document, as_json, _print)
     if document["complete"]:
         if arguments and not document["repaired"]:
-            with contextlib.suppress(Unavailable), Link(node, password) as link:
+            with contextlib.suppress(Unavailable), cluster.link() as link:
                 warn_if_unknown(link, arguments[0])
         return OK
     return ERROR if any(found["state"] == "failed" for found in passes.values()) else UNAVAILABLE
-
-
-def _pass(
-    member: dict[str, Any], password: str | None, arguments: list[bytes], on_progress: OnProgress
-) -> dict[str, Any]:
-    """Start a repair pass on one node, follow its progress, and return its final state."""
-    try:
-        with Link(member["client_address"], password) as link:
-            found: dict[str, Any] = link.document("KV.REPAIR", "START", *arguments)
-            while found["state"] in RUNNING:
-                on_progress(member["name"], found)
-                found = link.document("KV.REPAIR", "STATUS")
-            on_progress(member["name"], found)
-            return found
-    except Forbidden:
-        raise
-    except QuorateError as error:
-        return {"state": "unreachable", "reason": str(error), "complete": False}
 
 
 def summary(passes: dict[str, dict[str, Any]], seconds: float) -> dict[str, Any]:
@@ -122,17 +109,3 @@ def progress_of(found: dict[str, Any]) -> float:
         for peer in peers
     )
     return (verified + (compared / len(peers) if peers else 1.0)) / 2
-
-
-@contextlib.contextmanager
-def _bar(nodes: int) -> Iterator[OnProgress]:
-    with progress_bar(nodes) as show_bar:
-        done: dict[str, float] = {}
-
-        def show(name: str, found: dict[str, Any]) -> None:
-            done[name] = progress_of(found)
-            moved = found["received"] + found["sent"]
-            text = f"{name} is {found['state']}, {moved} records repaired, {found['damaged']} damaged"
-            show_bar(sum(done.values()), text)
-
-        yield show

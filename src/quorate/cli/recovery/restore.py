@@ -30,25 +30,26 @@ from quorate.base.limits import (
     RESTORE_RECORD_BYTES_MAX,
 )
 from quorate.base.plain_text import printable
-from quorate.cli.common.options import bucket_bytes, node_options
+from quorate.cli.common.options import bucket_bytes
 from quorate.cli.common.retry import Patience
 from quorate.cli.common.s3 import PathOrS3
 from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.cluster_link import ClusterLink
-from quorate.cli.connections.link import Link
-from quorate.cli.connections.staging import replacing
+from quorate.cli.connections.link import Cluster, node_options
+from quorate.cli.data.bucket_epochs import replacing
 from quorate.cli.exit_codes import NotFound
-from quorate.cli.import_export.table_streams import renew_streams
+from quorate.cli.import_export.table_rows import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verified_backup
-from quorate.cli.recovery.merged_buckets import (
+from quorate.cli.recovery.restore_checks import (
     NAMES_SHOWN_MAX,
     LeftOut,
+    PartialRestore,
     Sources,
     check_deletes_are_known,
     check_no_bucket_returns,
+    with_trace,
 )
-from quorate.cli.recovery.partial_restore import PartialRestore, with_trace
 from quorate.cli.recovery.restored_properties import (
     check_kind_of_target,
     restore_indexes,
@@ -66,8 +67,7 @@ from quorate.node.pages.layout import roots_in
 from quorate.node.restore.merged_backups import Source
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Backup
-from quorate.server.backups.reader import BackupReader
-from quorate.server.backups.verification import BUCKETS_LISTED_MAX
+from quorate.server.backups.reader import BUCKETS_LISTED_MAX, BackupReader
 
 CONCURRENCY: Final = 8
 """The number of batches that are in flight at the same time."""
@@ -156,20 +156,19 @@ def _restore(
     accept_revived_keys: bool,
     hold_writes: bool | None,
     users: bool | None,
-    node: str,
-    password: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> None:
     began = time.monotonic()
-    members = _members(backup, node, password)
-    begin = partial(_begin, backup, members, password)
+    members = _members(backup, cluster)
+    begin = partial(_begin, backup, members, cluster)
     with ExitStack() as stack:
         empty = begin(target)
         if hold_writes or (empty and not (merge or replace)):
-            stack.enter_context(writes_held(members, password, [target]))
+            stack.enter_context(writes_held(members, cluster, [target]))
             empty = begin(target)  # Check again, because a client may have written before the hold began.
         _check_empty(empty or merge or replace, target)
-        states = _states(backup, members, password, target) if merge else []
+        states = _states(backup, members, cluster, target) if merge else []
         left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes=bool(hold_writes))
         whole = PartialRestore(backup, source, target, left_out, accept_partial_transactions)
         sources = Sources(backup, [] if empty and hold_writes else states)
@@ -179,21 +178,21 @@ def _restore(
             _check_nothing_returns(job, states, begin, resumes=bool(hold_writes))
         if merge:
             whole.check_merge(begin, holds_writes=hold_writes is not False)
-        later = _properties(job, empty, begin, replace, node, password)
-        if merge and hold_writes is None and (held := _buckets_to_hold(job, node, password)):
-            stack.enter_context(writes_held(members, password, held))
+        later = _properties(job, empty, begin, replace, cluster)
+        if merge and hold_writes is None and (held := _buckets_to_hold(job, cluster)):
+            stack.enter_context(writes_held(members, cluster, held))
             # Check again, because a client may have written before the hold began.
             whole.check_merge(begin, holds_writes=True)
-        restore_indexes(backup.newest.cluster().indexes, source, target, node, password)
-        added, has_users = _users(backup, empty and not source if users is None else users, node, password)
-        loader = (_replace if replace else _load)(job, node, password)
+        restore_indexes(backup.newest.cluster().indexes, source, target, cluster)
+        added, has_users = _users(backup, empty and not source if users is None else users, cluster)
+        loader = (_replace if replace else _load)(job, cluster)
     whole.check_result(loader.displaced)
-    set_after_swap(later, node, password)
+    set_after_swap(later, cluster)
     if not replace:
-        renew_streams(loader.tables, node, password)
+        renew_streams(loader.tables, cluster)
     left_out.report()
     if empty or replace or hold_writes:
-        restore_read_only(backup.newest.cluster().buckets, source, target, node, password)
+        restore_read_only(backup.newest.cluster().buckets, source, target, cluster)
     _report(job, loader, as_json, users=added, has_users=has_users, seconds=round(time.monotonic() - began, 1))
 
 
@@ -237,49 +236,49 @@ def _check_nothing_returns(job: _Job, states: list[Any], is_empty: Callable[[byt
         check_no_bucket_returns(backup, states[0], job.source)
 
 
-def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tuple[list[str], bool]:
+def _users(backup: Backup, wanted: bool, cluster: Cluster) -> tuple[list[str], bool]:
     """Add the backup's users if `wanted`. Return their names, and whether the cluster now has any users."""
-    with Link(node, password) as link:
+    with cluster.link() as link:
         added = restore_users(backup.users, link) if wanted else []
         return added, bool(link.document("KV.USERS"))
 
 
 def _properties(
-    job: _Job, empty: bool, is_empty: Callable[[bytes], bool], replace: bool, node: str, password: str | None
+    job: _Job, empty: bool, is_empty: Callable[[bytes], bool], replace: bool, cluster: Cluster
 ) -> dict[bytes, BucketSettings]:
     """Apply the backup's bucket properties, and return those that can only be set after the swap of `--replace`."""
 
     def keeps_keys(bucket: bytes) -> bool:
         return not empty and not is_empty(bucket)
 
-    with ClusterLink(node, password) as link:
+    with ClusterLink(*cluster) as link:
         table, new = job.backup.newest.cluster().buckets, filter(is_empty, sorted(job.backup.buckets))
         return restore_properties(table, job.source, job.target, empty, link, new, keeps_keys, replace)
 
 
-def _buckets_to_hold(job: _Job, node: str, password: str | None) -> list[bytes]:
+def _buckets_to_hold(job: _Job, cluster: Cluster) -> list[bytes]:
     """Return the buckets that must refuse clients' writes during a merge."""
-    with Link(node, password) as link:
+    with cluster.link() as link:
         conflicts = present_conflicts(job.backup, job.target, link)
     return buckets_to_hold(conflicts, lambda name: job.sources.had_registers(job.source or name))
 
 
-def _replace(job: _Job, node: str, password: str | None) -> _Loader:
+def _replace(job: _Job, cluster: Cluster) -> _Loader:
     """Load the backup into a staged epoch, and make that epoch live if the load is complete."""
-    with replacing(job.target, node, password) as staged:
-        loader = _load(job, node, password, staged)
+    with replacing(job.target, cluster) as staged:
+        loader = _load(job, cluster, staged)
         loader.check_sizes("so nothing was replaced")
-        renew_streams(loader.tables, node, password, staged)
+        renew_streams(loader.tables, cluster, staged)
     return loader
 
 
-def _load(job: _Job, node: str, password: str | None, staged: int = 0) -> _Loader:
+def _load(job: _Job, cluster: Cluster, staged: int = 0) -> _Loader:
     """Send the records. If that stops halfway, say how to continue."""
     backup, source = job.backup, job.source
     with closing(BackupReader(backup, source)) as reader:
         loader = _Loader(reader, job, staged)
         try:
-            asyncio.run(loader.run(node, password))
+            asyncio.run(loader.run(cluster))
         except (Unavailable, KeyboardInterrupt):
             progress = f"{loader.outcomes['restored']} keys were restored. {_how_to_continue(job)}"
             click.echo("nothing was replaced" if staged else progress, err=True)
@@ -317,28 +316,27 @@ def _check(backup: Backup, incomplete: bool) -> None:
         )
 
 
-def _members(backup: Backup, node: str, password: str | None) -> list[dict[str, Any]]:
+def _members(backup: Backup, cluster: Cluster) -> list[dict[str, Any]]:
     """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
-    with Link(node, password) as link:
+    with cluster.link() as link:
         level = int(link.document("KV.STATUS").get("feature_level", FIRST_LEVEL))
         _check_level(backup, level)
         return list(link.document("KV.RING")["members"])
 
 
-def _begin(backup: Backup, members: list[dict[str, Any]], password: str | None, bucket: bytes) -> bool:
+def _begin(backup: Backup, members: list[dict[str, Any]], cluster: Cluster, bucket: bytes) -> bool:
     """Prepare all members for the restore, and return True if `bucket`, or the cluster, is empty. Raises
     `Unavailable`."""
-    return all(state["empty"] for state in _states(backup, members, password, bucket))
+    return all(state["empty"] for state in _states(backup, members, cluster, bucket))
 
 
-def _states(backup: Backup, members: list[dict[str, Any]], password: str | None, bucket: bytes) -> list[Any]:
+def _states(backup: Backup, members: list[dict[str, Any]], cluster: Cluster, bucket: bytes) -> list[Any]:
     """Send `KV.RESTORE BEGIN` to every member, and return their replies. Raises `Unavailable` if one is down."""
     epoch = max(part.epochs for part in backup.readable.values())
     states = []
     for member in members:
         try:
-            with Link(member["client_address"], password) as link:
-                states.append(link.document("KV.RESTORE", "BEGIN", epoch, *([bucket] if bucket else [])))
+            states.append(cluster.at(member).document("KV.RESTORE", "BEGIN", epoch, *([bucket] if bucket else [])))
         except Unavailable as error:
             advice = "A restore needs all nodes: start it, or remove it from the cluster"
             raise Unavailable(f"{member['name']}: {error}. {advice}") from None
@@ -401,7 +399,7 @@ class _Loader:
                 "add --incomplete to do without them"
             )
 
-    async def run(self, node: str, password: str | None) -> None:
+    async def run(self, cluster: Cluster) -> None:
         """Send all records to the cluster. Raises `Unavailable` if the cluster stays unavailable."""
         batches = self._batches()
         with progress_bar(self.reader.partitions, time_left=True) as show_bar:
@@ -417,7 +415,7 @@ class _Loader:
                     rate = self.count / max(0.001, time.monotonic() - self._began)
                     show_bar(self._partition, f"{self.count} keys, {rate:.0f}/s")
 
-            async with ClusterAccess(node, password, self._patience.attempt_ms) as access:
+            async with ClusterAccess(*cluster, self._patience.attempt_ms) as access:
                 await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
 
     def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int, bool]]:

@@ -21,7 +21,7 @@ from msgspec.structs import asdict, replace
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import operands, printable
 from quorate.cli.connections.cluster_link import ClusterLink
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.data.bucket import changed, property_texts
 from quorate.cli.membership.transfers import watch_plan
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
@@ -102,18 +102,18 @@ def _put_off(in_use: Mapping[bytes, BucketSettings], present: Mapping[str, Any])
     return {bucket: BucketSettings(ttl=one.ttl) for bucket, one in in_use.items() if one.ttl and one.ttl < ends_s}
 
 
-def set_after_swap(later: Mapping[bytes, BucketSettings], node: str, password: str | None) -> None:
+def set_after_swap(later: Mapping[bytes, BucketSettings], cluster: Cluster) -> None:
     """Apply the settings that `restore_properties` has postponed until after the swap."""
     for bucket, settings in later.items():
-        with ClusterLink(node, password) as link:
+        with ClusterLink(*cluster) as link:
             _set(bucket, settings, True, link)
 
 
-def restore_read_only(table: BucketTable, source: bytes, target: bytes, node: str, password: str | None) -> None:
+def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster: Cluster) -> None:
     """Restore the `read_only` property. This is the last step, because it would refuse the restore's own writes."""
     for bucket, settings in table.buckets.items():
         if settings.read_only and source in (b"", bucket):
-            with ClusterLink(node, password) as link:
+            with ClusterLink(*cluster) as link:
                 changed(link, ["KV.BUCKET", target or bucket, "read_only=true"], patient=True)
 
 
@@ -193,7 +193,7 @@ def _unusable_password() -> PasswordHash:
     return PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
 
 
-def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, password: str | None) -> None:
+def restore_indexes(table: IndexTable, source: bytes, target: bytes, cluster: Cluster) -> None:
     """Create the indexes in `table`. If `source` is not empty, create only that bucket's indexes, on `target`.
 
     The indexes of DynamoDB tables are skipped, because tables declare them from their own descriptions.
@@ -203,7 +203,7 @@ def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, 
             if index.attributes:
                 continue
             try:
-                with Link(node, password) as link:
+                with cluster.link() as link:
                     if index.is_feed:
                         link.command("KV.FEED", "ON", target or bucket)
                     else:

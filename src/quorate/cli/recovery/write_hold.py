@@ -11,9 +11,9 @@ from typing import Any, Final
 import click
 
 from quorate.base.errors import CallerError, QuorateError
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.link import Cluster, Link
 from quorate.server.backups.parts import Backup
-from quorate.server.backups.verification import BUCKETS_LISTED_MAX
+from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 
 _HOLD_MS: Final = 30_000
 _RENEW_INTERVAL_S: Final = 1.0
@@ -42,12 +42,12 @@ def buckets_to_hold(conflicts: dict[bytes, str], had_registers: Callable[[bytes]
 
 
 @contextmanager
-def writes_held(members: list[dict[str, Any]], password: str | None, buckets: Sequence[bytes]) -> Iterator[None]:
+def writes_held(members: list[dict[str, Any]], cluster: Cluster, buckets: Sequence[bytes]) -> Iterator[None]:
     """Have all members refuse writes to `buckets`; the empty name stands for all. Raises `Unavailable`."""
     done = threading.Event()
 
     def hold(member: dict[str, Any], duration_ms: int) -> None:
-        with Link(member["client_address"], password) as link:
+        with cluster.at(member).link() as link:
             for bucket in buckets:
                 link.document("KV.RESTORE", "HOLD", duration_ms, *([bucket] if bucket else []))
 

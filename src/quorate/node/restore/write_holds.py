@@ -3,7 +3,7 @@
 During a restore, a write to a key that is not restored yet would build on a missing value. That hold is a lease which
 `quorate restore` renews on every member, so it ends if the command dies.
 
-While the disk is behind (`server.runtime.write_backlog`), writes without a deadline of their own wait instead. That
+While the disk is behind (`server.runtime.compactor`), writes without a deadline of their own wait instead. That
 slows a fast client down, whereas most clients would not repeat a refused write.
 """
 

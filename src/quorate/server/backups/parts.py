@@ -119,7 +119,7 @@ class Backup(msgspec.Struct):
     damaged: dict[str, Part] = {}
     """The parts that have damaged tables, but are otherwise readable."""
     gaps: dict[str, list[Gap]] | None = None
-    """The unreadable key ranges of each node's part, or None until `verification` has read the records."""
+    """The unreadable key ranges of each node's part, or None until `read_records` has read the records."""
     records: int = 0
     too_large: list[bytes] = []
     """The names of the first few keys whose records are too large to be restored."""

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
 from functools import cache, lru_cache, partial
 from typing import Final
 
@@ -32,23 +32,25 @@ from quorate.base.keyspace import (
     split_storage_key,
     storage_key,
 )
+from quorate.base.limits import RESTORE_RECORD_BYTES_MAX
 from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.node.consensus.registers import joined, may_have_pending
+from quorate.node.consensus.registers import joined, may_have_pending, trace_in
 from quorate.node.pages.layout import may_be_paged, roots_in
 from quorate.node.pages.merge import synced
 from quorate.node.pages.missing import PagesMissing
-from quorate.node.pages.page_set import PAGES, PageSet
+from quorate.node.pages.page_log import PageLog, ids_in, log_prefix, split_entry_key
+from quorate.node.pages.page_set import PAGES, PageSet, Rows, children_in, id_of, page_key, rows_in
 from quorate.node.restore.merged_records import StoredRecord, merged_records
 from quorate.node.retries.deduplication import with_names_restored
 from quorate.node.retries.deduplication_store import ENTRY_ROWS, entries_in
 from quorate.node.retries.messages import DeduplicationEntry
 from quorate.node.transactions.intent_types import KeyName
 from quorate.node.transactions.intents import restored
+from quorate.node.transactions.traces import ANY
 from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.node.versions.contexts import context_of
-from quorate.server.backups.pages import BackupPages
 from quorate.server.backups.parts import Backup
 from quorate.storage.envelope import unpack
 
@@ -59,6 +61,8 @@ _NEVER_WRITTEN: Final = b"\x80"
 _PRIMARIES_KEPT: Final = 16
 GAPS_MAX: Final = 1_000
 """The most unreadable ranges that are tracked for one part. With more, the whole part counts as unreadable."""
+BUCKETS_LISTED_MAX: Final = 1_000
+_KEYS_LISTED_MAX: Final = 20
 
 
 def _resolved(body: bytes) -> bytes:
@@ -223,3 +227,106 @@ class BackupReader:
         for partition in range(self.partitions):
             begin = storage_key(partition, self._bucket, b"")
             yield begin, prefix_end(begin)
+
+
+def _log_in(snapshot: Snapshot, key: bytes) -> PageLog:
+    """Return the page log of the collection `key` in one part, as far as it is readable."""
+    log, prefix = PageLog(), log_prefix(key)
+    with suppress(StorageError):
+        for stored_key, entry in snapshot.scan(Space.DATA, prefix, prefix_end(prefix)):
+            log.add(split_entry_key(stored_key)[1], entry, ids_in(entry))
+    return log
+
+
+class BackupPages:
+    """Looks up the pages of large collections. Pages are immutable, so any part's intact copy will do."""
+
+    def __init__(self, snapshots: Iterable[Snapshot]) -> None:
+        self._snapshots = list(snapshots)
+        self._logs: tuple[bytes, list[PageLog]] = (b"", [])
+        """A cache of one collection's page log in each part, for pages that are not stored on their own."""
+
+    def of(self, key: bytes) -> PageSet:
+        return PageSet(key, partial(self._rows, key))
+
+    def _rows(self, key: bytes, page: bytes) -> Rows | None:
+        encoded = self._encoded(key, page)
+        return None if encoded is None else rows_in(encoded)
+
+    def _encoded(self, key: bytes, page: bytes) -> bytes | None:
+        return self._stored(key, page) or self._logged(key, page)
+
+    def _logged(self, key: bytes, page: bytes) -> bytes | None:
+        if self._logs[0] != key:
+            self._logs = (key, [_log_in(snapshot, key) for snapshot in self._snapshots])
+        for log in self._logs[1]:
+            if page in log.pages and (encoded := log.built(page, partial(self._stored, key))):
+                return encoded
+        return None
+
+    def _stored(self, key: bytes, page: bytes) -> bytes | None:
+        for place, snapshot in enumerate(self._snapshots):
+            with suppress(StorageError):
+                encoded = snapshot.get(Space.DATA, page_key(key, page))
+                if encoded is not None and id_of(encoded) == page:
+                    # Try this part first next time, because it probably has the next page too.
+                    self._snapshots.insert(0, self._snapshots.pop(place))
+                    return encoded
+        return None
+
+    def below(self, pages: PageSet, roots: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the encoded pages of the trees under `roots`, children first. Raises `PagesMissing`."""
+        for root in roots:
+            encoded = pages.made[root].encoded if root in pages.made else self._encoded(pages.key, root)
+            if encoded is None:
+                raise PagesMissing(pages, [root])
+            yield from self.below(pages, children_in(encoded))
+            yield encoded
+
+
+def _noted_trace(backup: Backup) -> Callable[[bytes], int]:
+    """Return a function that gives `ANY` for a bucket whose records may lack transaction traces, and 0 for others."""
+    notes = [part.noted_traces() for part in backup.readable.values()]
+    epochs = backup.newest.cluster().bucket_epochs
+    all_before = max(one.all_before for one in notes)
+    noted = {bucket for one in notes for bucket, trace in one.buckets.items() if trace == ANY}
+    return lambda name: ANY if epochs.entry(name).live < all_before or epochs.live(name) in noted else 0
+
+
+def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda partition: None) -> None:
+    """Read all records, and store their statistics and unreadable ranges in `backup`. Raises `StorageError`.
+
+    The checksums in `part.json` show only that the files are as the node copied them, not that they were intact then.
+    """
+    for node in list(backup.readable):
+        try:
+            Snapshot(backup.store_of(node), damaged=True).close()
+        except DamagedRecord as error:
+            backup.exclude(node, backup.problems.get(node) or f"its store cannot be opened: {error.__cause__}")
+    if not backup.readable:
+        return
+    reached, table = -1, backup.newest.cluster().read_table()
+    trace_of = lru_cache(BUCKETS_LISTED_MAX)(_noted_trace(backup))
+    with closing(BackupReader(backup)) as reader:
+        for key, body in reader.records():
+            partition, bucket, name = split_storage_key(key)
+            try:
+                decode_record(body)
+            except msgspec.DecodeError as error:
+                raise DamagedRecord(f"backup {backup.id} has an unreadable record under {key!r}: {error}") from error
+            backup.records += 1
+            if len(body) > RESTORE_RECORD_BYTES_MAX and len(backup.too_large) < _KEYS_LISTED_MAX:
+                backup.too_large.append(bucket + b":" + name)
+            if len(backup.buckets) < BUCKETS_LISTED_MAX:
+                backup.buckets.add(bucket)
+            trace = trace_in(body) | trace_of(bucket)
+            if trace & ~backup.traces.get(bucket, 0) and table.properties(bucket).serialised:
+                backup.traces[bucket] = backup.traces.get(bucket, 0) | trace
+            if partition != reached:
+                reached = partition
+                on_partition(partition)
+    backup.untraced = set(filter(trace_of, backup.traces))
+    backup.gaps = reader.gaps
+    for node, gaps in reader.gaps.items():
+        if gaps:
+            backup.problems.setdefault(node, f"its store is damaged: {len(gaps)} ranges of keys are unreadable")

@@ -21,9 +21,7 @@ from quorate.server.checks.network import PEERS_MAX, ask_peers, check_clock, che
 from quorate.server.cluster.identity import NAME_DEFAULT, addresses_of_new, given_cluster, identify, refuse_retired
 from quorate.server.cluster.joining import prepare
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.directory.data_directory import DataDirectory
-from quorate.server.directory.newer_data import refuse_newer
-from quorate.server.directory.worker_directory import read_host_file
+from quorate.server.directory.data_directory import DataDirectory, read_host_file, refuse_newer
 from quorate.server.network.certificates import ClientTls, peer_tls
 from quorate.server.network.client_ports import bind
 from quorate.server.settings.own_addresses import settle_addresses

@@ -17,9 +17,9 @@ from quorate._compiled import BUILD, COMPILED
 from quorate._platform import allow_open_files, file_system_type, memory_bytes, sync_data
 from quorate.base.limits import MIB
 from quorate.base.options import NodeOptions
+from quorate.server.configuration import cache_bytes
 from quorate.server.directory.json_files import reason
 from quorate.server.process import FILES_WANTED
-from quorate.server.settings.cache_memory import cache_bytes
 
 State = Literal["ok", "warning", "problem"]
 

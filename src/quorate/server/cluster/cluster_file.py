@@ -1,8 +1,8 @@
 """The cluster file: a cluster's id, its secret, and the ring that a node starts with.
 
-`quorate up` writes one when it creates a cluster. Each node keeps its own copy with its current ring (`ring_copy`), so
-a directory can be restarted alone, and any member can be rebuilt from a copy. If the store also has a ring, the newer
-one applies. The file holds secrets, and only its owner can read it.
+`quorate up` writes one when it creates a cluster. Each node keeps its own copy with its current ring, so a directory
+can be restarted alone, and any member can be rebuilt from a copy. If the store also has a ring, the newer one applies.
+The file holds secrets, and only its owner can read it.
 
 A file is `new` until a node has served with it. An empty node with a file that is not new has lost its data, and must
 not assume that the file lists all members.

@@ -28,8 +28,7 @@ from quorate.node.membership.paxos.ledger import LedgerState, Memory
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, write_cluster_file
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.directory.data_directory import DataDirectory, Identity
-from quorate.server.directory.newer_data import refuse_newer
+from quorate.server.directory.data_directory import DataDirectory, Identity, refuse_newer
 from quorate.storage.documents import load, sealed
 
 _ID_DIGITS = 32

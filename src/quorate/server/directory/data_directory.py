@@ -7,6 +7,9 @@
     DIR/lock            locked by the running node's process
     DIR/store/          the storage engine's files
 
+A host with several workers has such a directory for each (DIR/n4.1), its own lock, DIR/workers.json, which is written
+before anything else, and DIR/cluster.json if the host founded its cluster.
+
 Invariants:
 - A node's identity is its UUID, and stays with its data. Names and addresses may change.
 - Only `quorate detach` changes a directory's identity. Data without an identity is never adopted.
@@ -16,27 +19,35 @@ Invariants:
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import fcntl
+import logging
 import os
+import stat
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
 from quorate._platform import sync_file
 from quorate.adapters.storage.atomic_files import sync_directory
-from quorate.base.errors import StartupError
+from quorate.adapters.storage.shutdown_marker import refuse_newer_marker
+from quorate.base.errors import NewerFormat, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.server.directory.json_files import read_as, reason, write_document
-from quorate.server.directory.private_files import close_to_others
 
 RETIRED_NAME = "retired.json"
 LOCK_WAIT_MS = 2_000
 _LOCK_RETRY_MS = 20
+WORKERS_FILE = "workers.json"
+OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
+log = logging.getLogger("quorate.server")
+_DOCUMENTS = ("identity.json", "cluster.json", "candidate.json", "retired.json", "workers.json")
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -261,3 +272,94 @@ def _unusable(path: Path, error: OSError) -> StartupError:
     return StartupError(
         f"cannot use data directory {path}: {reason(error)}; {remedy}, or give another --data directory"
     )
+
+
+class HostFile(msgspec.Struct, frozen=True):
+    """The content of workers.json: the name and number of a host's workers.
+
+    The number is permanent, because each worker has its own identity and part of the data.
+    """
+
+    name: str
+    """The host's name, with which its workers' names begin: "n4" for n4.1 and n4.2."""
+    workers: int
+
+
+def read_host_file(path: Path) -> HostFile | None:
+    """Read workers.json in `path`, or return None if there is none. Raises `StartupError` if it is damaged."""
+    remedy = "each worker can be started by itself: quorate start --data DIR/NAME"
+    return read_as(path / WORKERS_FILE, HostFile, "the number of workers", remedy)
+
+
+def write_host_file(path: Path, name: str, workers: int) -> None:
+    """Write workers.json in `path`. Raises `StartupError` if the write fails."""
+    try:
+        write_document(path / WORKERS_FILE, HostFile(name, workers))
+    except OSError as error:
+        raise StartupError(f"cannot write {path / WORKERS_FILE}: {reason(error)}") from None
+
+
+def keep_private() -> None:
+    """Set the process's umask, so that all new files and directories are accessible to this user only."""
+    os.umask(OTHERS)
+
+
+def close_to_others(directory: Path) -> None:
+    """Remove other users' access to the data directory, and log that if it already held data.
+
+    Refusing the directory would fail in containers, where it often belongs to another user, and its group needs access.
+    """
+    closed = [path for path in _contents(directory) if _close(path)]
+    if _close(directory) and closed:
+        log.warning("other users of this machine could read %s. Only its owner can now", directory)
+
+
+def _contents(directory: Path) -> Iterator[Path]:
+    """Yield the node's own files and folders in `directory`, but not unrelated ones that may be there too."""
+    yield from (directory / "lock", *directory.glob("*.json"))
+    for parent, _, files in os.walk(directory / "store"):
+        yield Path(parent)
+        yield from (Path(parent) / name for name in files)
+
+
+def _close(path: Path) -> bool:
+    """Remove other users' access to `path`. Return False if they had none, or if `path` belongs to another user."""
+    with contextlib.suppress(OSError):
+        status = path.lstat()
+        mode = stat.S_IMODE(status.st_mode)
+        # Leave sticky directories such as /tmp alone, because they are meant to be shared.
+        if mode & OTHERS and not mode & stat.S_ISVTX and not stat.S_ISLNK(status.st_mode):
+            path.chmod(mode & ~OTHERS)
+            return True
+    return False
+
+
+def refuse_newer(path: Path) -> None:
+    """Raise `NewerFormat` if a newer version wrote the data directory `path`, or that of a node in it. Only reads.
+
+    Damage is left to the code that opens the directory, which knows the remedy.
+    """
+    with contextlib.suppress(OSError):
+        for directory in (path, *sorted(found.parent for found in path.glob("*/identity.json"))):
+            for name in _DOCUMENTS:
+                _refuse_newer_document(directory / name)
+            _refuse_newer_store(directory / "store")
+
+
+def _refuse_newer_document(path: Path) -> None:
+    try:
+        read_as(path, dict, "", "")
+    except NewerFormat:
+        raise
+    except StartupError:
+        return
+
+
+def _refuse_newer_store(path: Path) -> None:
+    if path.is_dir():
+        # This import is late, so that RocksDB is loaded only if there is a store.
+        from quorate.adapters.storage.rocksdb_families import refuse_unknown_families  # noqa: PLC0415
+        from quorate.adapters.storage.rocksdb_open import DATABASE_NAME  # noqa: PLC0415
+
+        refuse_newer_marker(path)
+        refuse_unknown_families(path / DATABASE_NAME)

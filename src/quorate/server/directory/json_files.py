@@ -25,10 +25,6 @@ _CHECKSUM = "checksum"
 Kind = TypeVar("Kind")
 
 
-class DamagedDocument(StartupError):
-    """A JSON file exists, but its content is invalid or does not match its checksum."""
-
-
 def write_document(path: Path, document: Any, level: int = FIRST_LEVEL) -> None:
     """Replace the file at `path` by `document`, atomically and durably; raises `OSError` and leaves the old one.
 
@@ -42,24 +38,6 @@ def encode_document(document: Any, level: int) -> bytes:
 
 
 def read_as(path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None:
-    """Read the document at `path` with `read_document`, and convert it to the type `kind`."""
-    document = read_document(path, what, remedy)
-    return None if document is None else _converted(document, path, kind, what, remedy)
-
-
-def decode_as(body: bytes, url: str, kind: type[Kind], what: str, remedy: str) -> Kind:
-    """Decode a document that was fetched from `url`, as `read_as` does for a file."""
-    return _converted(_decoded(body, url, what, remedy), url, kind, what, remedy)
-
-
-def _converted(document: dict[str, Any], path: Path | str, kind: type[Kind], what: str, remedy: str) -> Kind:
-    try:
-        return msgspec.convert(document, kind)
-    except msgspec.ValidationError as error:
-        raise DamagedDocument(f"{what} in {path} cannot be read ({error}); {remedy}") from None
-
-
-def read_document(path: Path, what: str, remedy: str) -> dict[str, Any] | None:
     """The document at `path`, or None if there is none. Raises `StartupError` if it is damaged or unreadable.
 
     For the message, `what` names the document ("the node's identity"), and `remedy` is the next step.
@@ -71,10 +49,10 @@ def read_document(path: Path, what: str, remedy: str) -> dict[str, Any] | None:
         return None
     except OSError as error:
         raise StartupError(f"cannot read {what} in {path}: {reason(error)}; {remedy}") from None
-    return _decoded(body, path, what, remedy)
+    return decode_as(body, path, kind, what, remedy)
 
 
-def _decoded(body: bytes, path: Path | str, what: str, remedy: str) -> dict[str, Any]:
+def decode_as(body: bytes, path: Path | str, kind: type[Kind], what: str, remedy: str) -> Kind:
     try:
         document = json.loads(body)
         if not isinstance(document, dict):
@@ -83,12 +61,15 @@ def _decoded(body: bytes, path: Path | str, what: str, remedy: str) -> dict[str,
             raise ValueError("its checksum does not match its content")
     # This also catches UnicodeDecodeError and JSONDecodeError, which are ValueErrors.
     except (ValueError, RecursionError) as error:
-        raise DamagedDocument(f"{what} in {path} is damaged ({error}); {remedy}") from None
+        raise StartupError(f"{what} in {path} is damaged ({error}); {remedy}") from None
     del document[_CHECKSUM]
     found = document.pop("format", None)
     if found not in range(FIRST_LEVEL, FEATURE_LEVEL_MAX + 1):
         raise NewerFormat(path, f"it has format {found!r}, and this version reads formats up to {FEATURE_LEVEL_MAX}")
-    return document
+    try:
+        return msgspec.convert(document, kind)
+    except msgspec.ValidationError as error:
+        raise StartupError(f"{what} in {path} cannot be read ({error}); {remedy}") from None
 
 
 def reason(error: OSError) -> str:

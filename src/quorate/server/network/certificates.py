@@ -226,9 +226,6 @@ class ClientTls:
             log.warning("%s: the node takes over the new file without a restart", text)
 
 
-log = logging.getLogger("quorate.server")
-
-
 def peer_tls(configuration: NodeConfiguration) -> PeerTls:
     """Return the TLS settings for peers, from the configured files or else self-signed. Raises `StartupError`."""
     if not configuration.peer_certificate:

@@ -1,4 +1,4 @@
-"""Binds a node's listening sockets, and serves Redis and HTTP clients on them, with TLS if there is a certificate.
+"""Binds a node's listening sockets, serves Redis and HTTP clients on them, with or without TLS, and drains them.
 
 Binding happens first, so that a port in use refuses a start before it has changed anything.
 """
@@ -7,13 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, Literal, Protocol
 
 from quorate._platform import command_that_shows_listener
 from quorate.api.http.problems import Problem, raw_answer
+from quorate.api.http.server import HttpServer
 from quorate.api.resp import replies
+from quorate.api.resp.server import RespServer
+from quorate.api.sockets import has_all
 from quorate.base.errors import StartupError
 from quorate.base.limits import TLS_HANDSHAKES_MAX
 from quorate.server.network.certificates import ClientTls
@@ -25,6 +30,14 @@ REFUSALS: Final = {
     "http": raw_answer(Problem("bad-request", "this port accepts TLS connections only. Use https://"), "-"),
 }
 """The error that each protocol sends to a client that connects without TLS."""
+DRAIN_MS: Final = 2_000
+POPS_DRAIN_MS: Final = 20_000
+"""How long a stopping node waits for in-doubt pops and transactions. The files in `deploy/` allow 30 s for a stop."""
+_LOOK_AGAIN_S: Final = 0.02
+_LAST_BYTES_S: Final = 0.1
+"""A final wait for TLS connections, because the event loop does not report when their last 64 KiB are sent."""
+
+log = logging.getLogger("quorate.server")
 
 
 class Port(Protocol):
@@ -92,3 +105,48 @@ def _words(error: OSError, port: int) -> str:
     if error.errno in (errno.EACCES, errno.EPERM):
         return f"port {port} needs privileges that this user has not; use one above 1023"
     return (error.strerror or str(error)).lower()
+
+
+async def drain(server: RespServer | HttpServer) -> None:
+    """Finish the requests in progress and send their replies, for at most `DRAIN_MS`. Then close all connections.
+
+    A TLS connection stays until the client confirms the close, which idle clients never do, so this polls for unsent
+    output.
+    """
+    empty = asyncio.Event()
+    server.on_empty = empty.set
+    what = "HTTP clients" if isinstance(server, HttpServer) else "clients"
+    clients = server.clients if isinstance(server, HttpServer) else server.connections
+
+    def waiting() -> int:
+        there = server.clients if isinstance(server, HttpServer) else server.connections.values()
+        return sum(not has_all(client.transport) for client in there)
+
+    log.info("stopping: %d %s are connected", len(clients), what)
+    server.close()
+    if isinstance(server, RespServer):
+        await _finish_pops(server, POPS_DRAIN_MS)
+    now_s = asyncio.get_running_loop().time
+    until_s = now_s() + DRAIN_MS / 1000
+    while waiting() and now_s() < until_s:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(empty.wait(), _LOOK_AGAIN_S)
+    if left := waiting():
+        log.warning("%d %s did not take their replies in time", left, what)
+    elif clients:
+        await asyncio.sleep(_LAST_BYTES_S)
+    server.abort()
+    if isinstance(server, RespServer):
+        await _finish_pops(server, DRAIN_MS)
+        if count := server.pops_in_flight:
+            log.error("stopping with %d pops or transactions in doubt; what they have taken may be lost", count)
+
+
+async def _finish_pops(server: RespServer, most_ms: int) -> None:
+    """Wait until the pops in progress have an outcome, and have delivered or requeued their elements."""
+    now_s = asyncio.get_running_loop().time
+    until_s = now_s() + most_ms / 1000
+    while server.pops_in_flight:
+        if now_s() >= until_s:
+            return
+        await asyncio.sleep(_LOOK_AGAIN_S)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final
 
@@ -43,11 +44,7 @@ class PasswordThread:
             work, done = self._waiting.get()
             result = work()
             with suppress(RuntimeError):  # The event loop is closed, so no login is waiting for the result.
-                self._deliver(_call(done, result))
-
-
-def _call(done: Callable[[Any], None], result: Any) -> Callable[[], None]:
-    return lambda: done(result)
+                self._deliver(partial(done, result))
 
 
 def make_logins(node: Node, clock: Clock, scheduler: LoopScheduler, password: str) -> Logins:

@@ -1,10 +1,11 @@
-"""The thread that frees disk space by compacting, automatically or for `quorate compact`.
+"""Compacts the store in a thread, automatically or for `quorate compact`, and slows writers while RocksDB is behind.
 
 The event loop and the thread share only attributes that one side assigns and the other reads, so neither takes a lock.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import threading
 import time
@@ -19,6 +20,8 @@ from quorate.base.limits import (
     LOG_BYTES_IDLE_MAX,
     MIB,
 )
+from quorate.base.read_only import Cause
+from quorate.node.node import Node
 from quorate.node.reports.compaction import CompactionPolicy, Usage
 
 if TYPE_CHECKING:
@@ -30,6 +33,14 @@ STOP_TIMEOUT_S: Final = 60.0
 AFTER_FAILURE_S: Final = 300.0
 
 log = logging.getLogger("quorate.storage")
+CHECK_INTERVAL_S: Final = 0.1
+SLOW_TRANSFERS_AT: Final = 0.4
+"""At this share of the backlog that makes RocksDB block, the node slows down background transfers."""
+SLOW_DOWN_AT: Final = 0.55
+"""At this share of the backlog that makes RocksDB block, the node refuses clients' writes as overloaded."""
+READ_ONLY_AT: Final = 0.75
+"""At this share of the backlog, the node also refuses writes from other nodes, which store hints instead."""
+_REASON: Final = "the disk cannot keep up with the writes"
 
 
 class Compactor:
@@ -144,3 +155,23 @@ class Compactor:
 
 def _begun(usage: Usage) -> dict[str, Any]:
     return {"state": "compacting", "done": 0, "total": 1, "bytes_before": usage.disk_bytes, "bytes": usage.disk_bytes}
+
+
+def limit_writes(node: Node, backlog: float) -> None:
+    node.load.transfers.share.disk_is_behind = backlog >= SLOW_TRANSFERS_AT
+    node.coordinator.write_holds.slow_down(backlog >= SLOW_DOWN_AT)
+    if backlog >= READ_ONLY_AT:
+        if node.read_only_mode.enter(Cause.DISK_BEHIND, _REASON):
+            log.warning("not accepting writes for now: %s", _REASON)
+    elif backlog < SLOW_DOWN_AT and node.read_only_mode.lift(Cause.DISK_BEHIND):
+        log.info("the disk has caught up; accepting writes")
+
+
+async def follow_backlog(node: Node, backlog: Callable[[], float]) -> None:
+    """Throttle the node's writes according to `backlog()`. Run it as a task while the store is open.
+
+    If RocksDB throttled them itself, it would block the event loop, and with it all reads and probes.
+    """
+    while True:
+        limit_writes(node, backlog())
+        await asyncio.sleep(CHECK_INTERVAL_S)

@@ -10,7 +10,7 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.export_format import Value, write_line
-from quorate.cli.import_export.exporter import Exporter, Stored
+from quorate.cli.import_export.exporter import Exporter
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ class FakeSource:
         first = int(cursor or 0)
         return [str(number) for number in range(first, min(100, first + 30))], str(first + 30) if first < 90 else ""
 
-    async def get(self, key: str) -> Stored:
+    async def get(self, key: str) -> list[Value]:
         self.running += 1
         self.most = max(self.most, self.running)
         try:
@@ -50,7 +50,7 @@ class FakeSource:
                 await asyncio.sleep(0)
             if self.bad and key == "50":
                 raise CallerError("bad")
-            return Stored(b"", [] if key.endswith("7") else [Value(key.encode(), "", 0)])
+            return [] if key.endswith("7") else [Value(key.encode(), "", 0)]
         finally:
             self.running -= 1
 

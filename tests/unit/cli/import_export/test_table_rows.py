@@ -26,12 +26,11 @@ KEY = {"id": {"S": "a"}, "n": {"N": "1"}}
 
 
 @pytest.fixture
-def target(monkeypatch):
+def target():
     def make(table=TABLE, conflicts="none"):
         siblings = [[msgspec.json.encode(table)]] if table else []
         link = SimpleNamespace(document=lambda *_: {"conflicts": conflicts}, command=lambda *_: [b"", siblings])
-        monkeypatch.setattr(table_rows, "Link", lambda *_: nullcontext(link))
-        return table_rows.TableTarget(TABLE.bucket, "", None)
+        return table_rows.TableTarget(TABLE.bucket, SimpleNamespace(link=lambda: nullcontext(link)))
 
     return make
 

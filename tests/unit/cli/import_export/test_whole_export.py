@@ -14,7 +14,7 @@ from quorate.base.errors import Overloaded, Unavailable
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import OldNode
 from quorate.cli.connections.link import reply_error
-from quorate.cli.import_export import whole_export
+from quorate.cli.import_export import exporter
 from quorate.cli.import_export.export_format import read_line
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -41,7 +41,7 @@ class Scene:
             def close(self) -> None:
                 pass
 
-        monkeypatch.setattr(whole_export, "Link", Link)
+        monkeypatch.setattr(exporter, "Link", Link)
         for key in ("b:x", "b:y"):
             self.do("SET", key, 100)
 
@@ -65,7 +65,7 @@ class Scene:
 
     def export(self, patience_s: float = 0) -> dict[bytes, int]:
         out, access = io.BytesIO(), self
-        whole = whole_export.WholeExport(access, b"b", out, Patience(patience_s), lambda keys: None)  # type: ignore[arg-type]
+        whole = exporter.WholeExport(access, b"b", out, Patience(patience_s), lambda keys: None)  # type: ignore[arg-type]
         keys = asyncio.run(whole.run())
         lines = [read_line(line) for line in out.getvalue().splitlines()]
         assert len(lines) == keys == len(dict(lines))

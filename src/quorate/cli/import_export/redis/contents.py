@@ -1,19 +1,25 @@
 """Reads keys page by page, as the commands that would rebuild them. The comparison reads both sides in this form.
 
 DUMP and replication are not used: they need a parser for every version of RDB, and hosted services disable them.
+
+A HyperLogLog is a string in Redis. Both stores hash alike, so its registers carry over.
 """
 
 from __future__ import annotations
 
+import json
 import time
+import zlib
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
 from xxhash import xxh3_128_intdigest
 
+from quorate.base.hyperloglog import REGISTER_MAX, REGISTERS
 from quorate.base.limits import VALUE_BYTES_CEILING
-from quorate.cli.import_export.redis import hyperloglogs, streams
+from quorate.cli.import_export.redis import streams
 from quorate.cli.import_export.redis.health import Room
 from quorate.cli.import_export.redis.pages import COUNT_MAX, FIRST_COUNT, PAGE_BYTES, Pace, pages
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server, encode
@@ -26,6 +32,9 @@ _COLLECTION_TYPES = b"application/vnd.quorate."
 _LENGTHS = {b"hash": b"HLEN", b"set": b"SCARD", b"zset": b"ZCARD", b"list": b"LLEN", b"stream": b"XLEN"}
 _SAMPLES = b"10000"
 """MEMORY USAGE measures this many elements and estimates the rest. Measuring all could block Redis for long."""
+_HYPERLOGLOG_TYPE = b"application/vnd.quorate.hyperloglog+json"
+_HEADER_BYTES = 16
+_DENSE, _SPARSE = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
 
 
 class Content(NamedTuple):
@@ -77,8 +86,8 @@ def _reads_of_copy(kind: Any, key: bytes) -> list[Command]:
 
 def _values(server: Server, key: bytes, reply: Any) -> Iterator[Command]:
     for value, content_type, *_ in server.checked(reply)[1]:
-        if content_type == hyperloglogs.MEDIA_TYPE:
-            yield _put_registers(key, hyperloglogs.registers_of_document(value))
+        if content_type == _HYPERLOGLOG_TYPE:
+            yield _put_registers(key, registers_of_document(value))
         elif content_type.startswith(_COLLECTION_TYPES):
             raise KeyRefused("the copy has another type")
         else:
@@ -111,7 +120,7 @@ def _commands(
         raise KeyRefused(plan.refusal)
     if kind == b"string":
         if server.checked(page) is not None:
-            registers = hyperloglogs.registers_in(page)
+            registers = registers_in(page)
             yield (b"SET", key, page) if registers is None else _put_registers(key, registers)
     elif kind in _SCANS:
         yield from _members(server, key, kind, server.checked(page), plan.pace, field_ttls and kind == b"hash")
@@ -125,7 +134,7 @@ def _commands(
 
 
 def _put_registers(key: bytes, registers: bytes) -> Command:
-    return b"KV.PUT", key, hyperloglogs.document_of(registers), b"TYPE", hyperloglogs.MEDIA_TYPE
+    return b"KV.PUT", key, document_of(registers), b"TYPE", _HYPERLOGLOG_TYPE
 
 
 def _members(server: Server, key: bytes, kind: bytes, page: Any, pace: Pace, field_ttls: bool) -> Iterator[Command]:
@@ -223,3 +232,39 @@ def _plan(kind: Any, replies: list[Any], room: Room) -> Plan:
     # Redis does not report where the large elements are. If the key exceeds its free memory, all pages are short.
     count_max = FIRST_COUNT if size_bytes > room.element_bytes_max else COUNT_MAX
     return Plan(Pace(first_count(kind), room.page_bytes, length, size_bytes, count_max), size_bytes)
+
+
+def registers_in(value: bytes) -> bytes | None:
+    """Decode a Redis HyperLogLog into one byte for each register. Return None if `value` is an ordinary string."""
+    if value.startswith(_DENSE) and len(value) == _HEADER_BYTES + REGISTERS * 6 // 8:
+        words = (int.from_bytes(value[at : at + 3], "little") for at in range(_HEADER_BYTES, len(value), 3))
+        registers = bytes(word >> shift & 63 for word in words for shift in (0, 6, 12, 18))
+    elif value.startswith(_SPARSE):
+        registers = _expanded(value[_HEADER_BYTES:])
+    else:
+        return None
+    return registers if len(registers) == REGISTERS and max(registers) <= REGISTER_MAX else None
+
+
+def _expanded(runs: bytes) -> bytes:
+    """Expand Redis's sparse encoding into one byte for each register.
+
+    A run of zeros is 00llllll or 01llllll llllllll, and a run of a value is 1vvvvvll. All fields count from 1.
+    """
+    registers, codes = bytearray(), iter(runs)
+    for code in codes:
+        if code & 0x80:
+            registers += bytes([(code >> 2 & 31) + 1]) * ((code & 3) + 1)
+        else:
+            registers += bytes(((code & 63) << 8 | next(codes, 0) if code & 0x40 else code) + 1)
+        if len(registers) > REGISTERS:
+            break
+    return bytes(registers)
+
+
+def document_of(registers: bytes) -> bytes:
+    return b'{"registers":"%b"}' % b64encode(zlib.compress(registers))
+
+
+def registers_of_document(document: bytes) -> bytes:
+    return zlib.decompress(b64decode(json.loads(document)["registers"]))

@@ -14,12 +14,10 @@ from pathlib import Path
 
 import msgspec
 
-from quorate._platform import sync_file
-from quorate.base.errors import CallerError, StartupError
+from quorate.base.errors import CallerError
+from quorate.cli.import_export.journal import RESTART, append_durably, read_journal, writing_journal
 from quorate.cli.import_export.redis.servers import RESTARTED
-from quorate.server.directory.json_files import read_as, reason, write_document
-
-_RESTART = "start over with --restart"
+from quorate.server.directory.json_files import write_document
 
 
 class Position(msgspec.Struct):
@@ -37,12 +35,9 @@ class Journal:
     import's."""
 
     def __init__(self, path: Path, wanted: Position, restart: bool) -> None:
-        try:
-            found = None if restart else read_as(path, Position, "the import journal", _RESTART)
-        except StartupError as error:
-            raise CallerError(str(error)) from None
+        found = None if restart else read_journal(path, Position)
         if found is not None and (found.cluster_id, found.database) != (wanted.cluster_id, wanted.database):
-            raise CallerError(f"{path} records an import into another cluster, or of another database: {_RESTART}")
+            raise CallerError(f"{path} records an import into another cluster, or of another database: {RESTART}")
         if found is not None and found.run_ids != wanted.run_ids:
             raise CallerError(f"Redis has restarted or has other primaries since the import in {path}. {RESTARTED}")
         self.path, self.position, self.resumed = path, found or wanted, found is not None
@@ -51,20 +46,12 @@ class Journal:
 
     def save(self, database: int = 0, keys: list[bytes] | None = None) -> None:
         """Write the cursors to disk, and append `keys` to the list of copied keys."""
-        try:
-            self._names.touch(mode=0o600)
-            with self._names.open("ab") as file:
-                if file.tell() > self.position.names_bytes:
-                    os.ftruncate(file.fileno(), self.position.names_bytes)
-                file.write(b"".join(b"%d %b\n" % (database, key.hex().encode()) for key in keys or ()))
-                file.flush()
-                sync_file(file.fileno())
-            self.position.names_bytes = self._names.stat().st_size
+        lines = b"".join(b"%d %b\n" % (database, key.hex().encode()) for key in keys or ())
+        with writing_journal(self.path):
+            if self._names.exists() and self._names.stat().st_size > self.position.names_bytes:
+                os.truncate(self._names, self.position.names_bytes)
+            self.position.names_bytes = append_durably(self._names, lines)
             write_document(self.path, self.position)
-        except OSError as error:
-            raise CallerError(
-                f"cannot write the import journal {self.path}: {reason(error)}. Choose another file with --journal"
-            ) from None
 
     def names(self, count: int) -> Iterator[tuple[int, list[bytes]]]:
         """Yield the copied keys as (database, keys), in batches of at most `count`."""

@@ -87,22 +87,22 @@ def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> 
 
 
 async def _cluster_id(settings: Settings) -> str:
-    async with ClusterAccess(settings.node, settings.password, CONNECT_TIMEOUT_S * 1000) as access:
+    async with ClusterAccess(*settings.cluster, CONNECT_TIMEOUT_S * 1000) as access:
         return access.cluster_id
 
 
 def _target(settings: Settings, database: int) -> Server:
     """Connect to Quorate as an ordinary Redis client, so that key names mean what they will mean to the application."""
-    addresses = cycle([each.strip() for each in settings.node.split(",")])
+    addresses = cycle([each.strip() for each in settings.cluster.node.split(",")])
 
     def connect() -> socket.socket:
         text = next(addresses)
         address = parse_address(text, "--node")
         return encrypted(socket.create_connection(address, CONNECT_TIMEOUT_S), address[0], text)
 
-    password = settings.password
+    password = settings.cluster.password
     greeting: list[Command] = [(b"AUTH", *map(os.fsencode, login_arguments(password)))] if password else []
-    return Server(f"Quorate at {settings.node}", connect, [*greeting, (b"SELECT", b"%d" % database)])
+    return Server(f"Quorate at {settings.cluster.node}", connect, [*greeting, (b"SELECT", b"%d" % database)])
 
 
 def _report(path: Path) -> IO[str]:
