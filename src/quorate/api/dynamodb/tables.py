@@ -82,7 +82,7 @@ async def delete_table(call: Call, request: Document) -> Document:
 
 async def list_tables(call: Call, request: Document) -> Document:
     after, limit = request.get("ExclusiveStartTableName", ""), request.get("Limit", _LISTED_MAX)
-    names = [table.name for table in await call.catalog.all(call.session) if table.name > after]
+    names = [table.name for table in await call.catalog.all(call.session, after, limit + 1)]
     return {"TableNames": names[:limit], **({"LastEvaluatedTableName": names[limit - 1]} if len(names) > limit else {})}
 
 

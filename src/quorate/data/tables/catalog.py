@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
+from sys import maxsize
 from typing import Final, NamedTuple
 
 import msgspec
@@ -130,12 +131,18 @@ class Catalog:
             self._buckets = version, sorted([one for one in self.node.buckets() if one.startswith(BUCKET_PREFIX)])
         return self._buckets[1]
 
-    async def all(self, session: Session) -> list[Table]:
-        """All tables that the user may read, sorted by name."""
+    async def all(self, session: Session, after: str = "", count: int = maxsize) -> list[Table]:
+        """The first `count` tables after the name `after` that the user may read, sorted by name."""
         await self._confirm_ring()
         buckets = [one for one in self.buckets() if session.account.reads(one) and self._may_hold_table(one)]
-        tables = await for_each(session, buckets, lambda bucket: self.read(session, bucket))
-        return sorted([table for table in tables if table is not None], key=lambda table: table.name)
+        # Buckets sort like their tables, unless the name was cut.
+        ordered = [one for one in buckets if b"~" not in one and one > BUCKET_PREFIX + after.encode()]
+        read, tables = partial(self.read, session), list[Table]()
+        while ordered and len(tables) < count:
+            tables += filter(None, await for_each(session, ordered[:count], read))
+            del ordered[:count]
+        tables += filter(None, await for_each(session, [one for one in buckets if b"~" in one], read))
+        return sorted([table for table in tables if table.name > after], key=lambda table: table.name)[:count]
 
     async def create(self, session: Session, table: Table) -> None:
         require(session.account, Need.WRITE, table.bucket)

@@ -264,6 +264,8 @@ async def count_common(session: Session, keys: Sequence[Key], kinds: bytes, limi
     members = {key: paged_reads.members_in(session, key, one) for key, one in found.items()}
     small, *others = sorted(found, key=lambda key: _count(found[key]))
     size, count = await paged_reads.fetching(session.store, partial(len, members[small])), 0
+    if not others:
+        return min(size, limit or size)
     step = min(_COUNTED_PER_STEP, members[small].chunk_members())
     for begin in range(0, size, step):
         if begin:

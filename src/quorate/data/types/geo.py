@@ -134,15 +134,20 @@ async def search(session: Session, key: Key, how: Search) -> list[Hit]:
             raise CallerError("could not decode requested zset member")
         center = point_of(cast(float, value_of(found)))
     hits: list[Hit] = []
-    for low, high in _ranges(center, how.width, how.width if how.height is None else how.height):
-        square = sorted_sets.Between(Place(float(low), after=False), Place(float(high), after=False))
+    count = how.limit if how.stops_early and how.limit is not None else -1
+    squares = [
+        sorted_sets.Between(Place(float(low), after=False), Place(float(high), after=False), limit=count)
+        for low, high in reversed(_ranges(center, how.width, how.width if how.height is None else how.height))
+    ]
+    while squares and not 0 <= count <= len(hits):
+        square = squares.pop()
         entries = await sorted_sets.entries_of(session, key, members, square)
+        if len(entries) == square.limit > 0:
+            squares.append(square._replace(offset=square.offset + square.limit, limit=2 * square.limit))
         if len(entries) > _MEASURED_PER_STEP // 4:
             await session.pause()
         for part in await slices.converted(session, entries, partial(_hits, how, center), _MEASURED_PER_STEP):
             hits += part
-        if how.stops_early and how.limit is not None and len(hits) >= how.limit:
-            break
     hits = await slices.in_order(session, hits)
     return (hits[::-1] if how.descending else hits)[: how.limit]
 
