@@ -1,10 +1,12 @@
-"""A write that adds or sets what is already there restarts the bucket's `ttl`."""
+"""A write that adds or sets what is already there restarts the bucket's `ttl`. Without one, it aborts no WATCH."""
 
 from __future__ import annotations
 
 import pytest
 
+from tests.unit.cluster_client import session_of
 from tests.unit.redis_cluster import RedisCluster
+from tests.unit.resp_session import command
 
 MERGING = ["SADD @ a", "HSET @ a 1", "ZADD @ 1 a", "INCRBY @ 0", "SETRANGE @ 0 a", "PFADD @ a", "PFMERGE @"]
 BITS = ["SETBIT @ 3 1", "BITFIELD @ SET u4 0 5"]
@@ -33,6 +35,37 @@ def test_a_repeated_write_gets_the_buckets_ttl(conflicts: str, before: int, afte
 def test_without_a_ttl_it_does_not_disturb_a_watch(line: str) -> None:
     cluster = RedisCluster("conflicts=none")
     assert cluster.call(cluster.first, f"{line}; WATCH b:k; {line}; MULTI; EXISTS b:k; EXEC") == [1]
+
+
+def test_a_watch_fails_exactly_if_a_command_has_changed_the_key() -> None:
+    cluster = RedisCluster("conflicts=none")
+    cases = {
+        "SADD @ a b": (
+            ["SADD @ a", "SADD @o a; SMOVE @o @ a", "MULTI; SADD @ a; SET @z 1; EXEC"],
+            [
+                "SADD @ a c",
+                *[
+                    f"MULTI; {undone}{other}; EXEC"
+                    for undone in ("SREM @ a; SADD @ a", "SADD @ c; SREM @ c", "EXPIRE @ 50; PERSIST @")
+                    for other in ("", "; SET b:a 1")
+                ],
+            ],
+        ),
+        "ZADD @ 1 a": (["ZADD @ 1 a", "ZADD @ XX 1 a", "ZINCRBY @ 0 a"], ["ZADD @ 2 a", "ZINCRBY @ 1 a"]),
+        "SET @ v": (["SETNX @ w", "EXPIRE @ 5 XX"], ["SET @ v", "MULTI; EXPIRE @ 50; PERSIST @; EXEC"]),
+        "SET @o v": (["DEL @ @o", "DEL @ @p"], []),
+    }
+    watcher, number = session_of(cluster, cluster.second), 0
+    for setup, (idle, changing) in cases.items():
+        for line in idle + changing:
+            number += 1
+            cluster.call(cluster.first, setup.replace("@", f"b:k{number}"))
+            watcher.connection.data_received(command("WATCH", f"b:k{number}"))
+            cluster.world.run(20)
+            cluster.call(cluster.first, line.replace("@", f"b:k{number}"))
+            watcher.connection.data_received(command("MULTI") + command("ECHO", "done") + command("EXEC"))
+            cluster.world.run(50)
+            assert watcher.replies()[-1] == ([b"done"] if line in idle else None), line
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])

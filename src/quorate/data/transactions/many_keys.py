@@ -25,6 +25,7 @@ from quorate.data.keys import Key, is_same_version, require_lasting_kind, requir
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.attempts import CONTENDED, Attempts
+from quorate.data.transactions.runner import atomically
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import DELETE, IF_UNCHANGED
@@ -34,6 +35,8 @@ from quorate.node.users.users import EVERYTHING
 T = TypeVar("T")
 Take = Callable[[Key, GetResult], None]
 
+_ABSENT_PRIMARY: Final = -1
+"""A commit gives its primary a new version, which would abort a WATCH of an absent key. Such a DEL reads all keys."""
 _CHECKS_MAX: Final = 3
 """How many times a large read checks its keys for changes."""
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
@@ -149,6 +152,8 @@ async def _write_together(session: Session, writes: Sequence[PutRequest], within
         # Only the primary needs a version. After a lost race, reading the other keys locks them.
         wanted = keys if attempts.lost_races and not _is_large(keys) else keys[:1]
         context, existed = (await for_each(inner, wanted, version))[0]
+        if not existed and writes[0].changes == DELETE and not _is_large(keys):
+            return _ABSENT_PRIMARY
         puts = [by_key[key] for key in keys]
         puts[0] = replace(puts[0], context=context, condition=IF_UNCHANGED)
         result = await attempts.write_all(puts, {})
@@ -163,6 +168,8 @@ async def _write_together(session: Session, writes: Sequence[PutRequest], within
         return None
 
     existed = await _until_done(session, keys, Need.WRITE, attempt)
+    if existed == _ABSENT_PRIMARY:
+        return await atomically(session, keys, lambda inside: write_all(inside, writes))
     session.has_written = True
     return existed
 

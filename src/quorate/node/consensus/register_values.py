@@ -136,6 +136,11 @@ class RegisterValue:
         else:
             self._write(b"", "", TOMBSTONE, 0)
 
+    def advance_unless_changed(self, before: Record | None) -> None:
+        """Call this after a transaction's write. WATCH must notice it, even if its commands have undone each other."""
+        if before is not None and self.record is before and has_names(before.elements):
+            self.advance()
+
     def senders(self, members: Container[int]) -> tuple[Sender, ...]:
         """Return the stored replies to writes that `members` have forwarded. They are kept to answer retries."""
         return self._senders if self._completions is None else self._completions.stored(members)
@@ -206,7 +211,7 @@ class RegisterValue:
                 self.refused = (*self.refused, request.operation)[-ENDED_MAX:]
             return self._refused()
         if request.changes:
-            return self._change(request.changes)
+            return self._change(request.changes, request.condition == IF_UNCHANGED)
         if request.delete:
             if self.record is not None or request.condition or request.repeated:
                 self._write(b"", "", TOMBSTONE, 0, request.operation, request.repeated)
@@ -238,10 +243,13 @@ class RegisterValue:
             return seen.clock == ({} if self.record is None else self.record.clock)
         return self._read().found == (request.condition == IF_PRESENT)
 
-    def _change(self, changes: tuple[Change, ...]) -> PutResult:
+    def _change(self, changes: tuple[Change, ...], is_commit: bool) -> PutResult:
         if len(changes) == 1 and changes[0].name == EXPIRY:
             return self._change_expiry(changes[0])
-        return self._done(self._write_elements(changes))
+        before, outcomes = self.record, self._write_elements(changes)
+        if is_commit:
+            self.advance_unless_changed(before)
+        return self._done(outcomes)
 
     def _write_elements(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
         event = (*self.next_event(self.record), self._clock.wall_ms())

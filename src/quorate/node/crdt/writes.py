@@ -10,7 +10,7 @@ from __future__ import annotations
 from decimal import Decimal
 from math import isinf, isnan
 from operator import attrgetter
-from typing import Final
+from typing import Final, cast
 
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.hyperloglog import REGISTERS
@@ -333,6 +333,8 @@ class ElementWrite:
     def _write(self, change: Change, elements: list[Element]) -> Outcome:
         """Apply a change that stores a value. `elements` are the current versions of its element."""
         name, action = change.name, change.action
+        if self._linear and elements and self._is_needless(change, elements):
+            return UNCHANGED if action == ASSIGN else read.score_of(cast(float, self._value(elements)))
         added = not elements or action not in (ASSIGN, RESCORE)
         if not self._written and self.event.found.expired:
             self.event.require_room()
@@ -353,6 +355,15 @@ class ElementWrite:
         if not elements:
             return ADDED
         return CHANGED if read.value_of(self._written[name]) != self._value(elements) else UNCHANGED
+
+    def _is_needless(self, change: Change, elements: list[Element]) -> bool:
+        """True if a set or sorted set already has this member and score, and the TTL would stay. As in Redis, such a
+        change is no write, and so aborts no WATCH."""
+        kind, is_same = change.name[:1], False
+        if kind == read.SORTED_SET and change.action in (ASSIGN, ADD):
+            is_same = read.score_in(change.value) == (0 if change.action == ADD else self._value(elements))
+        is_same = is_same or (kind == read.SET and change.action == ASSIGN)
+        return is_same and self.event.expiry_after_write() == self.event.expiry_ms
 
     def _rescore(self, name: bytes, elements: list[Element], how: ElementValue) -> int:
         before = self._value(elements)

@@ -118,6 +118,7 @@ def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent
     value = _as_prepared(record, intent, key, next_event, paging)
     if intent.write:
         value.apply(_decode(intent.write))
+        value.advance_unless_changed(record)
     return value
 
 
