@@ -230,6 +230,12 @@ class FakeTransactions:
     def builder(self) -> None:
         """The fake store makes no pages."""
 
+    def is_awaited(self, key: Any) -> bool:
+        return False
+
+    async def await_waiters(self, keys: Any) -> None:
+        raise AssertionError("no key is awaited")
+
     def watch(self, key: Any, wake: Callable[[], None]) -> FakeWatch:
         return FakeWatch()
 

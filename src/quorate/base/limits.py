@@ -201,6 +201,8 @@ WATCH_RENEWAL_MS: Final = 1_000
 """While clients block on a key (BLPOP), their node reads it again at this interval, in case a wake-up was lost."""
 WATCH_WAKE_MS: Final = 100
 """When a key gets data, a replica wakes one node with blocked clients. It waits this long before waking the next."""
+PUSH_WAIT_MS: Final = 250
+"""How long the reply to a push waits for the blocked clients of its key to pop."""
 WATCHES_MAX: Final = 100_000
 """How many wake-up requests for blocked clients a replica keeps. Further clients poll every `WATCH_RENEWAL_MS`."""
 REQUEUE_MS_MAX: Final = 60_000

@@ -20,7 +20,7 @@ from quorate.base import steps
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.limits import EXPIRED_FIELDS_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.limits import EXPIRED_FIELDS_MAX, PUSH_WAIT_MS, REQUEST_TIMEOUT_MAX_MS
 from quorate.data.database import Database
 from quorate.data.failures import HAS_REGISTERS
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
@@ -31,7 +31,7 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
-from quorate.node.crdt.changes import DROP_EXPIRED, REMOVE, Change, sets_field_ttls, writes_stream
+from quorate.node.crdt.changes import DROP_EXPIRED, REMOVE, Change, adds_data, sets_field_ttls, writes_stream
 from quorate.node.crdt.elements import HASH
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
@@ -90,6 +90,8 @@ class Session:
         """The target key of a move and its copy, if other regions must store that copy first."""
         self.read_before_write: GetResult | None = None
         """The result of the latest `get_before_write`. A pop takes the key's TTL from it."""
+        self.pushed: dict[Key, None] = {}
+        """The keys with blocked pops that this command has added to. Its forks share this."""
         self._options = options
         self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 
@@ -229,7 +231,23 @@ class Session:
         self.hold(-size)
         result = _checked(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)
+        # A put with a condition commits a transaction, which must not wait while it holds its locks.
+        if request.changes and not request.condition and self._feeds_waiters(request):
+            self.pushed[request.bucket, request.key] = None
+            if self.workspace is None:
+                await self.await_waiters()
         return result
+
+    def _feeds_waiters(self, request: PutRequest) -> bool:
+        is_awaited = self.database.store.transactions().is_awaited((request.bucket, request.key))
+        return is_awaited and any(map(adds_data, request.changes))
+
+    async def await_waiters(self) -> None:
+        """Wait briefly until blocked clients have popped from the `pushed` keys, as they have when Redis replies."""
+        keys = list(self.pushed)
+        self.pushed.clear()
+        if not 0 < self.left_ms() < 2 * PUSH_WAIT_MS:
+            await self.database.store.transactions().await_waiters(keys)
 
     def _take(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
         """Send the put of a pop or GETDEL, which the store abandons if the client gives up."""

@@ -198,6 +198,8 @@ class BlockedClient:
         workspace = call.workspace
         assert workspace is not None, "this is the body of a transaction"
         taken = await self._request.take(call, keys, self._waited)
+        for key in keys if call.pushed else ():
+            call.pushed.pop(key, None)  # XREADGROUP and a rotation write their own key, and must not await themselves.
         if taken is None:
             self._seen = {key: workspace.reads[key].context for key in keys}
         elif not self._may_take():

@@ -71,6 +71,8 @@ async def atomically(
         raise Failed(outcome)
     if isinstance(outcome, WatchedKeyChanged):
         raise outcome
+    if session.pushed:
+        await session.await_waiters()
     return outcome
 
 

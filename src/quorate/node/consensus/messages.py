@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from quorate.base.ranges import (
     Body,
+    Bucket,
     Count,
     Hash,
+    Key,
     StorageKey,
 )
 from quorate.dynamo.versions.record_types import Context
@@ -77,3 +79,26 @@ class KeyChanged(PeerMessage, frozen=True, tag=91):
     """The answer to a `WatchKey`."""
 
     number: Count
+
+
+class KeyAwaited(PeerMessage, frozen=True, tag=92):
+    """Announces that the sender has a blocked pop on a key. Sent from level 10."""
+
+    bucket: Bucket
+    key: Key
+
+
+class WaitersServed(PeerMessage, frozen=True, tag=94):
+    """The answer to `AwaitWaiters`."""
+
+    id: Count
+
+
+class AwaitWaiters(PeerMessage, frozen=True, tag=93):
+    """Ask a replica to reply when the blocked pops of `key` have tried its current version. Sent from level 10."""
+
+    id: Count
+    key: StorageKey
+
+    replies = (WaitersServed,)
+    checks_key = True

@@ -8,26 +8,38 @@ closes its watch. So clients of different nodes are served in order of arrival, 
 
 Watches live only in memory, and their messages are not repeated. A watching node therefore also reads the key every
 `WATCH_RENEWAL_MS`, so a lost watch only delays its client.
+
+In Redis, a blocked pop has happened when the push is acknowledged. So a node that has pushed asks the replica to wait
+for the woken clients, and only then replies. It asks only about *awaited* keys, which the watching nodes announce to
+all members. The proposer cannot do the waiting, because the pushing transaction holds locks that the pop needs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import islice
 from typing import Final, NamedTuple
 
 from quorate.base import limits
 from quorate.base.errors import Overloaded, StorageError
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import storage_key
-from quorate.dynamo.versions.record_types import Context
+from quorate.dynamo.gossip.answers import answer
+from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.dynamo.versions.version_vectors import descends
-from quorate.node.consensus.messages import KeyChanged, WatchKey
+from quorate.net.waits import Wait, together
+from quorate.node.consensus.messages import AwaitWaiters, KeyAwaited, KeyChanged, WaitersServed, WatchKey
+from quorate.node.consensus.register_types import Register
 from quorate.node.context import NodeContext
 from quorate.node.transactions.intent_types import KeyName
 
 _KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
-"""A replica drops a watch that was not renewed for this long."""
+"""A replica drops a watch that was not renewed for this long. An awaited key is announced at this interval, and counts
+as awaited for twice as long."""
 _Id = tuple[int, int]
 """Identifies a watch: the watching member, and the number that this member gave the watch."""
+_Reply = Callable[[None], object]
 
 
 class Watches:
@@ -35,10 +47,18 @@ class Watches:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._watchers = _Watchers(node, self._on_changed)
+        self.unstored: Callable[[bytes], Register | None] = lambda key: None
+        """Returns the latest record of a storage key if this node has written it, and storage may still lack it."""
+        self._watchers = _Watchers(node, self)
+        self.on_write = self._watchers.check_soon
+        """Call this with the storage key of each record that changes before it reaches storage."""
+        self._awaited: dict[KeyName, float] = {}
+        """The awaited keys, with the time of their last announcement, oldest first."""
         self._open: dict[int, _Watch] = {}
         self._last = 0
-        node.peers.dispatch.register({WatchKey: self._watchers.on_watch, KeyChanged: self._on_changed})
+        dispatch = node.peers.dispatch
+        dispatch.register({WatchKey: self._watchers.on_watch, KeyChanged: self.on_changed})
+        dispatch.register({KeyAwaited: self._on_awaited, AwaitWaiters: self._on_ask, WaitersServed: dispatch.on_reply})
 
     def open(self, key: KeyName, wake: Callable[[], None]) -> _Watch:
         self._last += 1
@@ -52,10 +72,10 @@ class Watches:
 
     def send(self, watch: _Watch, seen: Context | None, since_ms: int) -> None:
         """Renew a watch, or close it if `seen` is None."""
-        node, (bucket, name) = self._node, watch.key
-        partition, placement = node.place(node.view.bucket(bucket), bucket, name)
-        key = storage_key(partition, node.view.bucket_epochs.live(bucket), name)
-        replica = 0 if seen is None else next(iter(node.peers.in_order(placement.read_replicas)), 0)
+        key, replica = self._locate(watch.key)
+        replica = 0 if seen is None else replica
+        if since_ms:
+            self._announce(watch.key)
         if watch.replica != replica:
             self._send(watch.replica, WatchKey(watch.number, key))
         watch.replica = replica
@@ -63,13 +83,53 @@ class Watches:
         if seen is None:
             self._open.pop(watch.number, None)
 
+    def is_awaited(self, key: KeyName) -> bool:
+        return key in self._awaited and self._age_ms(key) < 2 * _KEPT_MS
+
+    async def await_waiters(self, keys: Sequence[KeyName]) -> None:
+        await together(self._waiters_of(*self._locate(key)) for key in keys[: limits.FAN_OUT_REQUESTS_MAX])
+
+    def _waiters_of(self, key: bytes, replica: int) -> Wait[None]:
+        if replica in (0, self._node.ports.number):
+            return Wait(partial(self._watchers.when_served, key))
+        return answer(self._node.peers, replica, lambda number: AwaitWaiters(number, key), limits.PUSH_WAIT_MS)
+
+    def _on_ask(self, member: int, message: AwaitWaiters, age_ms: float) -> None:
+        self._watchers.when_served(message.key, lambda _: self._node.peers.send(member, WaitersServed(message.id)))
+
+    def _locate(self, name: KeyName) -> tuple[bytes, int]:
+        """Return a key's storage key, and the replica that keeps its watches; 0 if none is usable."""
+        node, (bucket, key) = self._node, name
+        partition, placement = node.place(node.view.bucket(bucket), bucket, key)
+        replica = next(iter(node.peers.in_order(placement.read_replicas)), 0)
+        return storage_key(partition, node.view.bucket_epochs.live(bucket), key), replica
+
+    def _announce(self, key: KeyName) -> None:
+        node = self._node
+        if node.view.level > FEATURE_LEVEL_MIN and not (key in self._awaited and self._age_ms(key) < _KEPT_MS):
+            message = KeyAwaited(*key)
+            self._on_awaited(node.ports.number, message, 0.0)
+            for member in filter(node.peers.connected, node.view.other_numbers):
+                node.peers.send(member, message)
+
+    def _on_awaited(self, member: int, message: KeyAwaited, age_ms: float) -> None:
+        key, awaited = (message.bucket, message.key), self._awaited
+        awaited.pop(key, None)
+        for oldest in list(islice(awaited, 2)):  # Dropping two for each new key lets the table shrink.
+            if len(awaited) >= limits.WATCHES_MAX or not self.is_awaited(oldest):
+                del awaited[oldest]
+        awaited[key] = self._node.ports.clock.monotonic_ms()
+
+    def _age_ms(self, key: KeyName) -> float:
+        return self._node.ports.clock.monotonic_ms() - self._awaited[key]
+
     def _send(self, member: int, message: WatchKey) -> None:
         if member == self._node.ports.number:
             self._watchers.on_watch(member, message, 0.0)
         elif member:
             self._node.peers.send(member, message)
 
-    def _on_changed(self, member: int, message: KeyChanged, age_ms: float) -> None:
+    def on_changed(self, member: int, message: KeyChanged, age_ms: float) -> None:
         watch = self._open.get(message.number)
         if watch is not None:
             watch.wake()
@@ -102,19 +162,22 @@ class _Entry(NamedTuple):
 class _Watchers:
     """The watches that this node keeps as a replica."""
 
-    def __init__(self, node: NodeContext, wake_here: Callable[[int, KeyChanged, float], None]) -> None:
+    def __init__(self, node: NodeContext, own: Watches) -> None:
         self._node = node
         self._ports = node.ports
-        self._wake_here = wake_here
+        self._own = own
         self._entries: dict[bytes, dict[_Id, _Entry]] = {}
         """Storage key → the watches on that key."""
         self._count = 0
         self._woken: dict[bytes, _Id] = {}
         """Storage key → the watch that was woken last, until its node responds or times out."""
+        self._pushes: dict[bytes, dict[_Reply, VersionVector | None]] = {}
+        """Storage key → the replies that wait for its watches, each with the version that these must have read. It is
+        None while the push may still be an intent."""
         self._due: set[bytes] = set()
         self._sweeps = False
         registers = node.storage.registers
-        registers.watched, registers.on_watched = self._entries, self._check_soon
+        registers.watched, registers.on_watched = self._entries, self.check_soon
 
     def on_watch(self, member: int, message: WatchKey, age_ms: float) -> None:
         key, watch = message.key, (member, message.number)
@@ -126,7 +189,35 @@ class _Watchers:
             self._entries.setdefault(key, {})[watch] = entry
             self._count += 1
             self._sweep_later()
-        self._check_soon(key)
+        self.check_soon(key)
+
+    def when_served(self, key: bytes, reply: _Reply) -> None:
+        """Call `reply` when no blocked pop is behind the key's current version, or after `PUSH_WAIT_MS`."""
+        if key in self._entries or key in self._woken:
+            self._pushes.setdefault(key, {})[reply] = None
+            self._ports.scheduler.call_later(limits.PUSH_WAIT_MS, partial(self._release, key, reply))
+            self.check_soon(key)
+        else:
+            reply(None)
+
+    def _release(self, key: bytes, reply: _Reply) -> None:
+        pushes = self._pushes.get(key, {})
+        if reply in pushes:
+            del pushes[reply]
+            if not pushes:
+                del self._pushes[key]
+            self._ports.scheduler.call_soon(partial(reply, None))
+
+    def _release_served(self, key: bytes, register: Register | None) -> None:
+        pops = [entry.seen.clock for entry in self._entries.get(key, {}).values() if entry.since_ms]
+        has_intent = register is not None and register.pending is not None and register.pending.intent is not None
+        pushes = self._pushes[key]
+        for reply in list(pushes):
+            if pushes[reply] is None and not has_intent:
+                pushes[reply] = {} if register is None else register.clock
+            pushed = pushes[reply]
+            if key not in self._woken and all(pushed is not None and descends(seen, pushed) for seen in pops):
+                self._release(key, reply)
 
     def _drop(self, key: bytes, watch: _Id) -> None:
         entries = self._entries.get(key, {})
@@ -135,18 +226,20 @@ class _Watchers:
             if not entries:
                 del self._entries[key]
 
-    def _check_soon(self, key: bytes) -> None:
+    def check_soon(self, key: bytes) -> None:
         """Check the key's watches once the queued writes are stored, so that a woken client can read the new value."""
-        if key in self._entries and key not in self._due:
+        if (key in self._entries or key in self._pushes) and key not in self._due:
             self._due.add(key)
             self._node.storage.commits.wait(False, self._check, key)
 
     def _check(self, key: bytes, written: bool) -> None:
         self._due.discard(key)
         try:
-            register = self._node.storage.registers.held(key).register
+            register = self._own.unstored(key) or self._node.storage.registers.held(key).register
         except (StorageError, Overloaded):
             return
+        if key in self._pushes:
+            self._release_served(key, register)
         if register is None:
             return
         entries = self._entries.get(key, {})
@@ -165,7 +258,7 @@ class _Watchers:
         def on_time() -> None:
             if self._woken.get(key) is watch:
                 del self._woken[key]
-                self._check_soon(key)
+                self.check_soon(key)
 
         self._woken[key] = watch
         distance_ms = 4 * self._node.peers.patience_ms(watch[:1])
@@ -174,7 +267,7 @@ class _Watchers:
     def _wake(self, member: int, number: int) -> None:
         message = KeyChanged(number)
         if member == self._ports.number:
-            self._ports.scheduler.call_soon(lambda: self._wake_here(member, message, 0.0))
+            self._ports.scheduler.call_soon(lambda: self._own.on_changed(member, message, 0.0))
         else:
             self._node.peers.send(member, message)
 

@@ -138,6 +138,12 @@ class Committer:
     def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch:
         return self.watches.open(key, wake)
 
+    def is_awaited(self, key: KeyName) -> bool:
+        return self.watches.is_awaited(key)
+
+    async def await_waiters(self, keys: Sequence[KeyName]) -> None:
+        await self.watches.await_waiters(keys)
+
     def _distance_ms(self) -> int:
         """Return the extra time that a commit's round trips may take because members are far away."""
         return int(4 * self._node.peers.patience_ms(self._node.view.other_numbers))

@@ -7,8 +7,10 @@ from typing import Any
 import pytest
 
 from quorate.base import limits
-from quorate.node.consensus.messages import KeyChanged
+from quorate.dynamo.quorum.jobs import partition_of
+from quorate.node.consensus.messages import AwaitWaiters, KeyAwaited, KeyChanged
 from tests.unit.isolated_sessions import Client, Clients
+from tests.unit.transaction_cluster import TransactionCluster
 
 SOON_MS = 40
 """Virtual time that is enough for many messages, and much less than any polling interval."""
@@ -59,6 +61,71 @@ def test_clients_that_leave_or_time_out_give_up_their_places() -> None:
     assert second.replies(SOON_MS) == [b"a"] and last.replies() == []
 
 
+def until_acknowledged(clients: Clients, node: int, *commands: tuple[Any, ...]) -> int:
+    """Send the commands, and return the milliseconds until the last reply."""
+    producer, count = clients.client(node), 0
+    producer.send(*commands)
+    for waited_ms in range(1, 1_000):
+        count += len(producer.replies(1))
+        if count == len(commands):
+            return waited_ms
+    raise AssertionError("no reply")
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("write", WRITES)
+def test_a_chain_of_blocked_moves_has_happened_when_the_push_is_acknowledged(write: str) -> None:
+    clients = Clients(4)
+    for pusher, first, second in [(1, 1, 1), (2, 3, 4), (3, 4, 3), (4, 2, 2)]:
+        movers = [
+            waiting(clients, first, "BRPOPLPUSH", "jobs", "next", 0),
+            waiting(clients, second, "BRPOPLPUSH", "next", "done", 0),
+        ]
+        assert until_acknowledged(clients, pusher, *WRITES[write]) < limits.WATCH_WAKE_MS
+        assert [mover.replies(0) for mover in movers] == [[b"a"], [b"a"]]
+
+
+@pytest.mark.parametrize(
+    ("blocked", "write"),
+    [
+        ("BZPOPMIN k 0", "ZADD k 1 a"),
+        ("BRPOPLPUSH k k 0", "RPUSH k a"),
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "XADD s * a b"),
+    ],
+)
+def test_the_blocked_clients_of_all_nodes_have_had_their_turn_by_then(blocked: str, write: str) -> None:
+    clients = Clients(3)
+    clients.client().call("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
+    workers = [waiting(clients, node, *blocked.split()) for node in (1, 2, 3)]
+    for worker in workers[:1] if "PUSH" in write else workers:
+        assert until_acknowledged(clients, 2, tuple(write.split())) < limits.WATCH_WAKE_MS
+        assert len(worker.replies(0)) == 1
+
+
+def test_a_push_does_not_wait_long_for_a_node_that_has_stalled() -> None:
+    clients = Clients(4)
+    (stalled,) = set(clients.servers) - set(replicas_of(clients, b"jobs"))
+    waiting(clients, stalled, "BLPOP", "jobs", 0)
+    clients.cluster.muted.add(stalled)
+    assert until_acknowledged(clients, stalled % 4 + 1, *WRITES["push"]) < limits.PUSH_WAIT_MS
+
+
+@pytest.mark.parametrize(("level", "key"), [(10, "other"), (9, "jobs")])
+def test_a_push_asks_nothing_about_a_key_without_waiters_or_beside_old_nodes(level: int, key: str) -> None:
+    cluster = TransactionCluster(level=level)
+    cluster.client(1).send(("BLPOP", key, 0))
+    cluster.world.run(SOON_MS)
+    for node in cluster.nodes:
+        cluster.client(node).call("RPUSH", "jobs", "a")
+    unwanted = AwaitWaiters if level == 10 else (AwaitWaiters, KeyAwaited)
+    assert not any(isinstance(message, unwanted) for _, _, message in cluster.sent)
+
+
+def replicas_of(clients: Clients, key: bytes) -> tuple[int, ...]:
+    view = clients.cluster.nodes[1].view.bucket(b"default")
+    return view.placements[partition_of(view, b"default", key)].read_replicas
+
+
 def test_idle_clients_cost_little_however_many_they_are() -> None:
     clients = Clients(3)
     for _ in range(20):
@@ -87,7 +154,7 @@ def test_a_lost_wake_only_delays_the_client(monkeypatch: pytest.MonkeyPatch) -> 
     transmit = clients.cluster.transmit
     monkeypatch.setattr(clients.cluster, "transmit", lambda *sent: isinstance(sent[2], KeyChanged) or transmit(*sent))
     workers = [waiting(clients, node, "BLPOP", "jobs", 0) for node in clients.servers]
-    clients.client().call("RPUSH", "jobs", "a", "a", "a")
+    assert until_acknowledged(clients, 1, ("RPUSH", "jobs", "a", "a", "a")) < limits.PUSH_WAIT_MS + SOON_MS
     assert [worker.replies(limits.WATCH_RENEWAL_MS) for worker in workers] == [[JOB]] * 3
 
 
