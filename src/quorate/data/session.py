@@ -233,10 +233,13 @@ class Session:
         self.has_written = self.has_written or _may_have_changed(request, result)
         # A put with a condition commits a transaction, which must not wait while it holds its locks.
         if request.changes and not request.condition and self._feeds_waiters(request):
-            self.pushed[request.bucket, request.key] = None
-            if self.workspace is None:
-                await self.await_waiters()
+            await self._on_push((request.bucket, request.key))
         return result
+
+    async def _on_push(self, key: Key) -> None:
+        self.pushed[key] = None
+        if self.workspace is None:
+            await self.await_waiters()
 
     def _feeds_waiters(self, request: PutRequest) -> bool:
         is_awaited = self.database.store.transactions().is_awaited((request.bucket, request.key))
