@@ -31,7 +31,9 @@ from quorate.data.tables.storage import load, store, transact
 from quorate.data.tables.stream_search import StreamSearch
 from quorate.data.tables.table import DESCRIPTION_KEY, Table, bucket_of
 from quorate.data.tables.values import Item
+from quorate.dynamo.ring.transition import staged
 from quorate.node.buckets.table_names import BUCKET_PREFIX, TOKEN_BUCKET
+from quorate.node.membership.regions import nodes_of_largest
 from quorate.node.store import Admin, Store
 
 _TABLES: Final = msgspec.json.Decoder(Table)
@@ -147,7 +149,7 @@ class Catalog:
     async def create(self, session: Session, table: Table) -> None:
         require(session.account, Need.WRITE, table.bucket)
         await self.prepare_bucket(session, TOKEN_BUCKET)
-        await self.prepare_bucket(session, table.bucket)
+        await self.prepare_bucket(session, table.bucket, self._should_pin(table))
         await self._confirm_ring()
 
         async def body(inside: Session) -> None:
@@ -158,14 +160,28 @@ class Catalog:
         await transact(session, [(table.bucket, DESCRIPTION_KEY)], body)
         await indexes.declare(self.node, table.bucket, table)
 
-    async def prepare_bucket(self, session: Session, bucket: bytes) -> None:
-        """Set `conflicts=none` on the bucket itself, so that a change of the cluster's defaults cannot remove it."""
+    def _should_pin(self, table: Table) -> bool:
+        """True if a new table should get `placement=together`, so that each item has the replicas of its stream.
+
+        With one shard, all writes change the same key, so spreading the items would only make each commit slower.
+        """
+        ring, properties = staged(self.node.ring()), self.node.bucket_properties(table.bucket)
+        if table.stream is None or table.stream.shards > 1 or properties.placement or table.bucket in self.buckets():
+            return False
+        # The placement needs a plan. CreateTable must not wait for a member that is down, joining or leaving.
+        is_calm = ring.transition is None or ring.transition.before == ring.transition.after
+        is_whole = all(self.node.reachable(member.number) for member in ring.members)
+        return is_calm and is_whole and nodes_of_largest(ring.members) > properties.n
+
+    async def prepare_bucket(self, session: Session, bucket: bytes, pins: bool = False) -> None:
+        """Set `conflicts=none` on the bucket itself, so that a change of the cluster's defaults cannot remove it. With
+        `pins`, also try once to set `placement=together`."""
+        changes = {"conflicts": "none", "placement": "together"} if pins else {"conflicts": "none"}
         for attempts_left in reversed(range(_BUCKET_ATTEMPTS)):
             if self._is_prepared(bucket):
                 return
-            result = await steps.Wait[Admin | Failure](
-                lambda reply: self.node.set_bucket(bucket, {"conflicts": "none"}, reply)
-            )
+            result = await steps.Wait[Admin | Failure](partial(self.node.set_bucket, bucket, changes))
+            changes = {"conflicts": "none"}
             if isinstance(result, Failure) and self._is_prepared(bucket):
                 # Only a stalled member has not confirmed the change, and it catches up before it uses the table.
                 return

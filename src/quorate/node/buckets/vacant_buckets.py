@@ -40,7 +40,7 @@ IDLE_INTERVAL_MS: Final = 30_000
 """The pause after a round that removed no entry. The pause ends early if another bucket is deleted."""
 ASK_TIMEOUT_MS: Final = 20_000
 SEEKS_PER_STEP: Final = 16
-_OF_A_TABLE: Final = BucketSettings(conflicts="none")
+_OF_A_TABLE: Final = (BucketSettings(conflicts="none"), BucketSettings(conflicts="none", placement="together"))
 """The settings that DynamoDB's CreateTable gives a bucket."""
 
 
@@ -235,7 +235,7 @@ def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> Clu
     settings = {
         name: found
         for name, found in present.buckets.buckets.items()
-        if not (found == _OF_A_TABLE and name.startswith(BUCKET_PREFIX) and name in names)
+        if not (found in _OF_A_TABLE and name.startswith(BUCKET_PREFIX) and name in names)
     }
     return replace(_following(present, table.without(names)), buckets=replace(present.buckets, buckets=settings))
 

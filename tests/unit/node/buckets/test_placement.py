@@ -9,10 +9,13 @@ import msgspec
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import slot_of_name
+from quorate.base.keyspace import slot_of_name, split_storage_key
+from quorate.base.ports import Space
 from quorate.client.policy.housekeeping import placement_of_buckets, replicas_of_buckets
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import ring_of_reply
+from quorate.data.tables.completions import Attempt
+from quorate.data.tables.table import bucket_of
 from quorate.dynamo.repair.merkle import Forest
 from quorate.dynamo.ring.buckets import DEFAULTS, PINS, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists
@@ -25,6 +28,7 @@ from quorate.node.store import Admin, MembershipChange
 from quorate.server.cluster.cluster_file import found_cluster
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster, member
+from tests.unit.table_cluster import TABLE, TableCluster, item, values
 from tests.unit.transaction_cluster import TransactionCluster
 
 TOGETHER = {"placement": "together"}
@@ -157,3 +161,43 @@ def test_clients_are_sent_to_the_replicas_and_any_node_finds_all_keys() -> None:
         client.call("SET", name, "v")
     assert sorted(client.call("KEYS", "*")) == names and client.call("DBSIZE") == len(names)
     assert msgspec.json.decode(client.call("KV.BUCKET", "jobs"))["placement"] == "together"
+
+
+STREAM = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}}
+LARGE = {"BillingMode": "PROVISIONED", "ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 2_000}}
+
+
+@pytest.mark.parametrize(("more", "together"), [(STREAM, True), (STREAM | LARGE, False), ({}, False)])
+def test_an_item_has_the_replicas_of_its_completion_records_and_of_a_stream_with_one_shard(
+    more: dict[str, Any], together: bool
+) -> None:
+    cluster = TableCluster(5)
+    cluster.create(**more)
+    for number in range(8):
+        update = {"UpdateExpression": "ADD n :one", "TableName": TABLE, "Key": item(pk=str(number))}
+        replies = cluster.send("UpdateItem", update | values(one=1), attempt=Attempt(str(number), is_retry=False))
+        cluster.until(replies.copy)
+    stored = {key for engine in cluster.engines.values() for key, _ in engine.scan(Space.DATA, b"", b"\xff")}
+    view, bucket = cluster.nodes[1].view, bucket_of(TABLE)
+    placed = {
+        split_storage_key(key)[2]: view.placement_of(key).read_replicas
+        for key in stored
+        if split_storage_key(key)[1] == bucket
+    }
+    items = [key for key in placed if key.startswith(b"i")]
+    assert len(items) == 8 and all(placed[key] == placed[b"r" + key[1:]] for key in items)
+    assert (len(set(placed.values())) == 1) == together
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("obstacle", ["level", "member down", "operator"])
+def test_a_table_stays_spread_if_it_cannot_or_must_not_be_pinned(obstacle: str) -> None:
+    cluster = TableCluster(5, level=9 if obstacle == "level" else 10)
+    if obstacle == "member down":
+        cluster.kill(5)
+        cluster.world.run(100)
+    elif obstacle == "operator":
+        set_bucket(cluster, bucket_of(TABLE), placement="spread")
+    cluster.create(**STREAM)
+    cluster.ask("PutItem", Item=item(pk="a"))
+    assert len(replica_sets(cluster, bucket_of(TABLE))) > 1
