@@ -6,6 +6,7 @@ part by part, and its items are checked in steps. Other requests run in between.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -33,6 +34,11 @@ _FEW_VALUES: Final = 4_096
 _MAPS_OF_VALUES: Final = ("Item", "Key", "Keys", "ExclusiveStartKey", "ExpressionAttributeValues")
 """The parameters that map names to attribute values. Any other parameter of the shape `ATTRIBUTES` is a single
 value."""
+_NOT_UNICODE: Final = (
+    "A string is not valid UTF-8. It may contain half of a surrogate pair, as after cutting an emoji in two. "
+    "Cut strings between characters, or send the value as binary (B)"
+)
+_HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]")
 _ANY: Final = msgspec.json.Decoder()
 _MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _ELEMENTS: Final = msgspec.json.Decoder(list[msgspec.Raw])
@@ -65,7 +71,10 @@ def _decoded(decoder: msgspec.json.Decoder[Any], text: bytes | msgspec.Raw) -> A
     except RecursionError:
         raise invalid(TOO_DEEP) from None
     except ValueError as error:
-        raise TableError("SerializationException", str(error)) from None
+        # Near the end of the text, the decoder reports a lone surrogate as truncated input.
+        is_text = "surrogate" in str(error) or ("truncated" in str(error) and _HALF_PAIR.search(memoryview(text)[-12:]))
+        message = _NOT_UNICODE if is_text or isinstance(error, UnicodeError) else str(error)
+        raise TableError("SerializationException", message) from None
 
 
 def _checked(shape: Shape, target: str, given: Any) -> Document:

@@ -259,7 +259,7 @@ class _Transaction:
             except TableError as error:
                 results.append(Written(old, old))
                 errors.append(error)
-            if len(self._writes) > _ITEMS_THAT_FIT:
+            if len(self._writes) > _ITEMS_THAT_FIT and results[-1].new is not None:  # DynamoDB counts no deleted item.
                 size += max(map(item_size, results[-1]))
                 if size > limits.TRANSACTION_BYTES_MAX:
                     raise invalid(TRANSACTION_TOO_LARGE)

@@ -113,3 +113,14 @@ def test_a_difference_of_tiny_numbers_may_be_zero(indexed: TableCluster) -> None
     tiny = {"ExpressionAttributeValues": {":v": {"N": "1.5e-130"}}}
     reply = indexed.ask("UpdateItem", **KEY, UpdateExpression="SET n = :v - :v", ReturnValues="UPDATED_NEW", **tiny)
     assert reply["Attributes"] == item(n=0)
+
+
+@pytest.mark.parametrize("padding", [0, 40_000])
+def test_a_string_that_is_not_unicode_is_refused_as_such(padding: int) -> None:
+    cluster = TableCluster(1)
+    for text in (rb"\ud83d", rb"\ud83d and more", rb"\ude00", rb"\ud83d\u0041", b"\xed\xa0\xbd", b"\xff"):
+        body = b'{"TableName":"things",%b"Item":{"pk":{"S":"%b"}}}' % (b" " * padding, text)
+        replies = cluster.send("PutItem", body)
+        cluster.until(replies.copy)
+        assert (replies[0].status, replies[0].error) == (400, "SerializationException")
+        assert "UTF-8" in replies[0].document["Message"]

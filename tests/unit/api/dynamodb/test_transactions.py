@@ -53,6 +53,9 @@ def test_the_stored_items_of_a_transaction_count_for_its_size() -> None:
         cluster.ask("TransactWriteItems", TransactItems=entries)
     cluster.ask("TransactWriteItems", TransactItems=[*entries[1:], add("small", 1)])
     assert sorted(one["n"]["N"] for one in cluster.items(ProjectionExpression="n") if one) == ["1"] * 11
+    deletes = [{"Delete": {"TableName": TABLE, "Key": entry["Update"]["Key"]}} for entry in entries]
+    cluster.ask("TransactWriteItems", TransactItems=deletes)
+    assert len(cluster.items(ProjectionExpression="pk")) == 1
 
 
 def test_a_batch_is_checked_before_its_first_write(cluster: TableCluster) -> None:
