@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import isnan
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -15,7 +15,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.ttls import string_put
-from quorate.data.types import elements, generic
+from quorate.data.types import elements, generic, sorted_sets
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Context
@@ -34,15 +34,20 @@ from quorate.node.crdt.changes import (
     string_with_type,
 )
 from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
+from quorate.node.crdt.sorted_sets import SortedSet
 from quorate.node.pages.members import Members
 from quorate.node.requests import PutRequest
 from quorate.storage.element_types import ElementValue
+
+_SEARCHED_ROWS_MAX: Final = 2_000
 
 
 class Row(NamedTuple):
     name: bytes
     """A hash field, a set member, a list index or a stream id."""
     value: ElementValue | list[bytes]
+    cursor: bytes
+    """The cursor of the page that begins after this row."""
 
 
 class Contents(NamedTuple):
@@ -53,37 +58,76 @@ class Contents(NamedTuple):
     """The cursor of the next page, or None on the last page."""
 
 
-async def contents(session: Session, key: Key, found: GetResult, after: bytes | None, limit: int) -> Contents:
-    """Return a page of the collection in `found`, starting after the row named `after`."""
+class View(NamedTuple):
+    """Selects a page of a collection."""
+
+    after: bytes | None
+    limit: int
+    text: bytes = b""
+    """Only rows whose name or value contains this text, in any case."""
+    reverse: bool = False
+    """Hashes and sets have no order, and ignore this."""
+
+
+async def contents(session: Session, key: Key, found: GetResult, view: View) -> Contents:
+    """Return a page of the collection in `found`. A search reads one chunk, so its page may be short or empty."""
     if found.collection is None:
         return Contents(len(found.siblings), [])
-    kind = found.collection.elements[0].name[:1]
+    kind, text = found.collection.elements[0].name[:1], view.text.lower()
 
     def reader(members: Members) -> Contents:
         if kind == HYPERLOGLOG:
             registers = value_of(members.elements)
             assert isinstance(registers, bytes)
             return Contents(estimate(registers), [])
-        count = min(limit, members.chunk_members())
+        count = min(_SEARCHED_ROWS_MAX if text else view.limit, members.chunk_members())
         if kind == STREAM:
-            return _entries(Stream(members, 0), after, count)
-        begin = 0 if after is None else _index(after) + 1 if kind == LIST else members.index(kind + after + b"\0")
-        page = values(members.slice(begin, begin + count))
-        rows = [Row(b"%d" % at if kind == LIST else name, value) for at, (name, value) in enumerate(page, begin)]
-        return Contents(len(members), rows, rows[-1].name if begin + count < len(members) else None)
+            total, rows = _entries(Stream(members, 0), view, count + 1)
+        elif kind in (LIST, SORTED_SET):
+            ranked = sorted_sets.ranked(session, key, members) if kind == SORTED_SET else None
+            total, rows = len(members), _by_position(members, ranked, view, count + 1)
+        else:
+            begin = 0 if view.after is None else members.index(kind + view.after + b"\0")
+            page = values(members.slice(begin, begin + count + 1))
+            total, rows = len(members), [Row(name, value, name) for name, value in page]
+        hits = [row for row in rows[:count] if not text or _contains(row, kind, text)][: view.limit]
+        last = hits[-1] if len(hits) == view.limit else rows[:count][-1] if rows else None
+        return Contents(total, hits, None if last is None or last is rows[-1] else last.cursor)
 
     return await paged_reads.look(session, key, found, reader)
 
 
-def _entries(stream: Stream, after: bytes | None, count: int) -> Contents:
-    entries = stream.entries(0 if after is None else min(ID_MAX, parse_id(after) + 1), limit=count + 1)
-    rows = [Row(id_text(entry_id), fields) for entry_id, fields in entries[:count]]
-    return Contents(stream.length(), rows, rows[-1].name if len(entries) > count else None)
+def _entries(stream: Stream, view: View, count: int) -> tuple[int, list[Row]]:
+    first, last = 0, ID_MAX
+    if view.after is not None:
+        first, last = (0, parse_id(view.after) - 1) if view.reverse else (parse_id(view.after) + 1, ID_MAX)
+    entries = stream.entries(first, last, count, view.reverse)
+    return stream.length(), [Row(id_text(entry_id), fields, id_text(entry_id)) for entry_id, fields in entries]
+
+
+def _by_position(members: Members, ranked: SortedSet | None, view: View, count: int) -> list[Row]:
+    """Read rows of a list, or of the sorted set `ranked`. The cursor of a row is its position."""
+    if view.reverse:
+        end = len(members) if view.after is None else min(len(members), _index(view.after))
+        begin = max(0, end - count)
+    else:
+        begin = 0 if view.after is None else _index(view.after) + 1
+        end = begin + count
+    if ranked is None:
+        rows = [Row(b"%d" % at, one.value, b"%d" % at) for at, one in enumerate(members.slice(begin, end), begin)]
+    else:
+        rows = [Row(name, score, b"%d" % at) for at, (score, name) in enumerate(ranked.by_rank(begin, end), begin)]
+    return rows[::-1] if view.reverse else rows
+
+
+def _contains(row: Row, kind: bytes, text: bytes) -> bool:
+    parts = row.value if isinstance(row.value, list) else [text_of(row.value) or b""]
+    return (kind != LIST and text in row.name.lower()) or any(text in part.lower() for part in parts)
 
 
 def _index(text: bytes) -> int:
     if not text.isdigit() or len(text) > 18:
-        raise CallerError("an element of a list is named by its index, from 0")
+        raise CallerError("a position in a list or sorted set is a number, from 0")
     return int(text)
 
 

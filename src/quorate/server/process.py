@@ -445,6 +445,7 @@ class NodeProcess:
             connections_max=min(HTTP_CONNECTIONS_MAX, self._files // 8),
             memory=node.load.memory,
         )
+        http.redis = resp
         self._start_compactor(node, resp)
         return resp, http
 

@@ -34,6 +34,7 @@ from quorate.api.http.guard import Guard
 from quorate.api.http.heads import head_too_large
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, raw_answer
 from quorate.api.logins import Login, Logins
+from quorate.api.resp.server import RespServer
 from quorate.api.sockets import Timeouts, lacks_certificate, take_in_more
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
@@ -368,6 +369,7 @@ class ServerState:
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last connection has closed.
         self.command_log = CommandLog()
         self.activity: Activity | None = None  # None in tests, and while the node is joining.
+        self.redis: RespServer | None = None  # Runs the dashboard's commands. None like `activity`.
         self._connections_max = connections_max
         self._id_prefix = secrets.token_hex(4)
         self._requests = 0

@@ -116,6 +116,8 @@ class BucketDocument(msgspec.Struct, frozen=True):
     properties: BucketProperties
     becomes: QuorumDocument | msgspec.UnsetType = msgspec.UNSET
     """Present only while data moves for a new n, r or w. `GET /v1/cluster/transfers` shows the progress."""
+    may_write: bool | msgspec.UnsetType = msgspec.UNSET
+    """Present, and false, only if the user lacks the right to write."""
 
 
 class DefaultsDocument(msgspec.Struct, frozen=True):

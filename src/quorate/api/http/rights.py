@@ -17,7 +17,8 @@ NEEDS: Final[dict[str, Need]] = {
     **dict.fromkeys(("listIndexes", "queryIndex", "getChanges"), Need.READ),
     **dict.fromkeys(("putIndex", "deleteIndex", "putFeed", "deleteFeed"), Need.ACTION),
     "transact": Need.WRITE,  # Its handler also checks the buckets that the body names.
-    "listBuckets": Need.NOTHING,  # It lists only the buckets that the user may read.
+    **dict.fromkeys(("listBuckets", "findEntries"), Need.NOTHING),  # They list only what the user may read.
+    "runCommands": Need.NOTHING,  # The Redis server checks each command.
     **dict.fromkeys(("getDefaults", "getRing", "metrics", "openapi"), Need.NOTHING),
     # The page gets its data from other routes.
     **dict.fromkeys(("root", "ui", "dashboard", "dashboardFile"), Need.NOTHING),

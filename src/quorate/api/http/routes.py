@@ -31,6 +31,7 @@ from quorate.api.http.documents import (
 from quorate.api.http.handlers import (
     buckets,
     cluster,
+    commands,
     dashboard,
     elements,
     entries,
@@ -209,14 +210,23 @@ BUCKETS = (
 
 ENTRIES = (
     _look("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
-          entries.list_entries, entries.EntriesDocument, p.BUCKET, p.PREFIX, p.LIMIT, p.CURSOR, p.TIMEOUT_MS),
+          entries.list_entries, entries.EntriesDocument, p.BUCKET, p.PREFIX, entries.MATCH, p.LIMIT, p.CURSOR,
+          p.TIMEOUT_MS),
+    _look("/v1/entries", "findEntries", "A page of keys of all buckets, by their Redis names.", entries.find_entries,
+          entries.EntriesDocument, entries.MATCH, p.LIMIT, p.CURSOR, p.TIMEOUT_MS),
     _look("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.", entries.get_entry,
-          entries.EntryDocument, p.BUCKET, entries.KEY, entries.AFTER, p.LIMIT, p.TIMEOUT_MS),
+          entries.EntryDocument, p.BUCKET, entries.KEY, entries.AFTER, entries.CONTAINS, entries.REVERSE, p.LIMIT,
+          p.TIMEOUT_MS),
     Route(
         "POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
         (Answer(204, "Done."), _problem(412, "Nothing was written: the key is not as the edit expects."), _TOO_LARGE,
          _NO_DOCUMENT, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
         (p.BUCKET, entries.KEY), Body("The edit.", entries.EditRequest), "values",
+    ),
+    Route(
+        "POST", "/v1/commands", "runCommands", "Run Redis commands that do not block.", commands.run_commands,
+        (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _NO_DOCUMENT,
+         _UNAVAILABLE), (), Body("The commands.", commands.CommandsRequest), "values",
     ),
 )  # fmt: skip
 

@@ -47,7 +47,7 @@ T = TypeVar("T")
 
 async def look(session: Session, key: Key, reader: Callable[[SortedSet], T]) -> T:
     """Read a sorted set, and apply `reader` to it. `reader` may run several times."""
-    return await elements.look(session, key, SORTED_SET, lambda found: reader(_sorted(session, key, found)))
+    return await elements.look(session, key, SORTED_SET, lambda found: reader(ranked(session, key, found)))
 
 
 async def scores(session: Session, key: Key, members: Sequence[bytes]) -> list[float | None]:
@@ -71,7 +71,7 @@ async def rank(session: Session, key: Key, member: bytes, reverse: bool) -> tupl
     return await look(session, key, reader)
 
 
-def _sorted(session: Session, key: Key, found: Members) -> SortedSet:
+def ranked(session: Session, key: Key, found: Members) -> SortedSet:
     if isinstance(found, PagedMembers):
         return PagedSortedSet(found)
     return session.database.sorted_sets.read(b":".join(key), found.elements)
@@ -107,7 +107,7 @@ async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Ent
         return await pops.take_many(session, key, count, choose_many, _with_score)
 
     def choose(found: Members, taken: Set[bytes]) -> dict[bytes, Entry]:
-        entries = ByRank(0, count + len(taken) - 1, highest).of(_sorted(session, key, found)) if count else []
+        entries = ByRank(0, count + len(taken) - 1, highest).of(ranked(session, key, found)) if count else []
         free = [entry for entry in entries if SORTED_SET + entry[1] not in taken]
         return {SORTED_SET + entry[1]: entry for entry in free[:count]}
 
@@ -183,7 +183,7 @@ async def entries_of(
     session: Session, key: Key, members: Members, chosen: Range, to_write: bool = False
 ) -> list[Entry]:
     """Read a range like `entries_in`, from a sorted set that is open already."""
-    found = _sorted(session, key, members)
+    found = ranked(session, key, members)
     span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
     if to_write and len(span) > CHANGES_MAX:
         raise CallerError(f"one command changes at most {ELEMENTS_MAX} members; use several smaller ranges")
@@ -206,7 +206,7 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
     # Outside a transaction, a rewrite would remove what other clients have added since the read.
     if session.workspace is not None:
         members = await elements.members_of(session, key, SORTED_SET)
-        found = _sorted(session, key, members)
+        found = ranked(session, key, members)
         span, size = await paged_reads.fetching(session.store, lambda: (chosen.span(found), len(found)))
         if paged_reads.is_cheaper_to_rewrite(len(span), size):
             spans, step = [range(span.start), range(span.stop, size)], members.chunk_members()

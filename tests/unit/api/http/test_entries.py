@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
+from quorate.data import entries
 from tests.unit.http_session import Session, run
+from tests.unit.user_examples import SHOP, basic
 
 ENTRY = "/v1/buckets/carts/entry?key=.."
 
@@ -33,15 +35,75 @@ def test_a_save_keeps_the_lifetime_and_never_revives_or_overwrites_unseen() -> N
 def test_members_come_page_by_page() -> None:
     async def story(http: Session) -> None:
         for name in ("", "b", "c"):
-            assert await edit(http, action="set", type="sorted-set", name=name, value="1.5") == 204
+            assert await edit(http, action="set", type="hash", name=name, value="1.5") == 204
         assert await edit(http, action="set", type="sorted-set", name="d", value="many") == 400
-        assert await edit(http, action="set", type="hash", name="d") == 409
+        assert await edit(http, action="set", type="sorted-set", name="d", value="1") == 409
         first = (await http.get(f"{ENTRY}&limit=1")).json()
         assert (first["count"], first["members"], first["after"]) == (3, [{"name": "", "value": "1.5"}], "")
         rest = (await http.get(f"{ENTRY}&after=")).json()
         assert ([one["name"] for one in rest["members"]], rest["after"]) == (["b", "c"], None)
 
     run(story)
+
+
+async def all_pages(http: Session, path: str, items: str, cursor: str, **headers: str) -> list[Any]:
+    found, more = [], ""
+    while True:
+        page = (await http.get(path + more, **headers)).json()
+        found += page[items]
+        if page[cursor] is None:
+            return found
+        more = f"&{cursor}={page[cursor]}"
+
+
+@pytest.mark.parametrize("kind", ["hash", "set", "sorted-set", "list", "stream"])
+def test_members_are_ordered_and_searched_across_pages(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(entries, "_SEARCHED_ROWS_MAX", 3)
+    words = ["tea", "Milk", "eggs", "oat-milk", "milky", "jam", "rye", "oil", "salt", "milk-2"]
+    has_order = kind not in ("hash", "set")
+
+    async def story(http: Session) -> None:
+        async def listed(query: str) -> list[str]:
+            rows = await all_pages(http, f"{ENTRY}&limit=2{query}", "members", "after")
+            return [{"list": row["value"], "stream": (row["value"] or " ")[-1]}.get(kind, row["name"]) for row in rows]
+
+        http.store.set_bucket(b"carts", {"conflicts": "none"}, lambda _: None)
+        for at, word in enumerate(words):
+            values = ["item", word] if kind == "stream" else [word]
+            change = {"values": values} if kind in ("list", "stream") else {"name": word, "value": str(5 * at - 7)}
+            assert await edit(http, action="append" if "values" in change else "set", type=kind, **change) == 204
+        ordered = words if has_order else sorted(words)
+        matching = [word for word in ordered if "milk" in word.lower()]
+        assert await listed("") == ordered
+        assert await listed("&contains=mILk") == matching
+        assert await listed("&contains=none") == []
+        assert await listed("&reverse=true") == ordered[:: -1 if has_order else 1]
+        assert await listed("&reverse=true&contains=milk") == matching[:: -1 if has_order else 1]
+
+    run(story)
+
+
+def test_keys_are_found_by_pattern_and_by_redis_name_within_the_users_rights() -> None:
+    async def story(http: Session) -> None:
+        async def found(path: str, **headers: str) -> list[str]:
+            headers = headers or {"Authorization": "Bearer sesame"}
+            return sorted(one["redis_name"] for one in await all_pages(http, path, "entries", "cursor", **headers))
+
+        http.server.logins.renew({"shop": SHOP})
+        for bucket, key in (("carts", "alice"), ("carts", "bob"), ("payroll", "alice"), ("default", ":1:alice")):
+            await http.put(f"/v1/buckets/{bucket}/keys/{key}", Authorization="Bearer sesame")
+        assert await found("/v1/buckets/carts/entries?limit=1&match=*l%3Fce") == ["carts:alice"]
+        assert await found("/v1/entries?limit=1&match=*alice") == [":1:alice", "carts:alice", "payroll:alice"]
+        assert await found("/v1/entries?match=:1:*") == [":1:alice"]
+        assert await found("/v1/entries?match=*alice", Authorization=basic("shop")) == ["carts:alice"]
+        assert (await http.get("/v1/entries?match=payroll:*", Authorization=basic("shop"))).status == 403
+        assert (await http.get("/v1/entries?cursor=nonsense.x", Authorization="Bearer sesame")).status in (200, 400)
+        shown = [
+            (await http.get(f"/v1/buckets/{name}", Authorization=basic("shop"))).json() for name in ("carts", "catalog")
+        ]
+        assert [one.get("may_write") for one in shown] == [None, False]
+
+    run(story, password="sesame")
 
 
 def test_a_value_without_a_content_type_is_shown_without_one() -> None:

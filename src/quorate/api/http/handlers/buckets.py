@@ -48,7 +48,7 @@ async def list_buckets(call: Call) -> web.StreamResponse:
         name: {} for name in store.buckets() if call.account.reads(name) and not cursor
     } | {one.name: {"keys": one.keys, "size_bytes": one.size_bytes} for one in page.buckets}
     found = [
-        ListedBucket(name_of(name), store.bucket_properties(name), msgspec.UNSET, **sizes[name])
+        ListedBucket(name_of(name), store.bucket_properties(name), msgspec.UNSET, _may_write(call, name), **sizes[name])
         for name in sorted(sizes)
     ]
     more, incomplete = page.cursor or msgspec.UNSET, not page.complete or msgspec.UNSET
@@ -135,7 +135,11 @@ def entries_of(page: KeysPage, with_values: bool) -> list[RangeEntry]:
 
 def _bucket_answer(call: Call) -> web.Response:
     bucket = call.path["bucket"]
-    return json_answer(BucketDocument(name_of(bucket), *_now_and_after(call, bucket)))
+    return json_answer(BucketDocument(name_of(bucket), *_now_and_after(call, bucket), _may_write(call, bucket)))
+
+
+def _may_write(call: Call, bucket: bytes) -> bool | msgspec.UnsetType:
+    return msgspec.UNSET if call.account.writes(bucket) else False
 
 
 def _defaults_answer(call: Call) -> web.Response:

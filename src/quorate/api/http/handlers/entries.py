@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from quorate.api.arguments import content_type
+from quorate.api.arguments import content_type, prefix
 from quorate.api.http import parameters as p
 from quorate.api.http.bodies import read_document, send
 from quorate.api.http.call import Call, json_answer, json_headers
@@ -20,10 +20,14 @@ from quorate.api.http.documents import Name, Seconds, SiblingDocument, bytes_of,
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
+from quorate.base.keyspace import canonical_name, split_name
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
-from quorate.data import entries
+from quorate.data import entries, listing
 from quorate.data.fan_out import for_each
+from quorate.data.glob import compile_glob, literal_prefix, matches
+from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
+from quorate.data.rights import Need
 from quorate.data.session import Session
 from quorate.data.typed.typed_values import is_typed
 from quorate.data.types import elements, expiry, lists
@@ -41,6 +45,18 @@ PREVIEW_BYTES: Final = 200
 ROWS_DEFAULT: Final = 100
 KEY: Final = p.Parameter("key", "query", "The key; the empty key by default.", p.KEY.schema, p.KEY.convert, "alice")
 AFTER: Final = p.Parameter("after", "query", "The `after` of the previous page.", {"type": "string"}, bytes)
+MATCH: Final = p.Parameter(
+    "match",
+    "query",
+    "Only keys that match this pattern, as in SCAN.",
+    {"type": "string"},
+    partial(prefix, name="match"),
+)
+CONTAINS: Final = p.Parameter(
+    "contains", "query", "Only members whose name or value contains this text. A page may then be short or empty.",
+    {"type": "string"}, partial(prefix, name="contains"),
+)  # fmt: skip
+REVERSE: Final = replace(p.REVERSE, description="`true`: begin at the end of a sorted set, list or stream.")
 _KINDS: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 
 
@@ -54,6 +70,8 @@ class EntrySummary(msgspec.Struct, frozen=True):
     ttl_ms: int | None
     siblings: int
     preview: str
+    bucket: Name
+    redis_name: Name
 
 
 class EntriesDocument(msgspec.Struct, frozen=True):
@@ -71,7 +89,10 @@ class MemberRow(msgspec.Struct, frozen=True):
 
 
 class EntryDocument(msgspec.Struct, frozen=True):
-    """What a key holds: the siblings of a string, or a page of members. The type of an absent key is `none`."""
+    """What a key holds: the siblings of a string, or a page of members. The type of an absent key is `none`.
+
+    A sorted set is ordered by score.
+    """
 
     type: str
     size_bytes: int
@@ -81,6 +102,7 @@ class EntryDocument(msgspec.Struct, frozen=True):
     siblings: list[SiblingDocument]
     members: list[MemberRow]
     after: Name | None
+    redis_name: Name
 
 
 class _Edit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="action"):
@@ -149,22 +171,41 @@ class EditRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 async def list_entries(call: Call) -> web.StreamResponse:
-    options, bucket = call.options, call.path["bucket"]
-    request = KeysRequest(bucket, options.get("prefix", b""), options.get("limit", 100), options.get("cursor", ""))
+    option, bucket = call.options.get, call.path["bucket"]
+    pattern = option("match", b"*")
+    glob, begin = compile_glob(pattern), option("prefix") or literal_prefix(pattern)
 
     async def read(session: Session) -> EntriesDocument:
-        page = await session.keys(request)
-        found = await for_each(session, page.keys, lambda key: _summary(session, (bucket, key)))
-        return EntriesDocument([one for one in found if one.type != "none"], page.cursor or None)
+        page = await session.keys(KeysRequest(bucket, begin, option("limit", ROWS_DEFAULT), option("cursor", "")))
+        return await _listed(session, [(bucket, key) for key in page.keys if matches(glob, key)], page.cursor)
 
     return json_answer(await call.perform(read))
+
+
+async def find_entries(call: Call) -> web.StreamResponse:
+    option = call.options.get
+    pattern = KeyPattern(option("match", b"*"), None)
+    if pattern.bucket:
+        call.check_right(Need.READ, pattern.bucket)
+
+    async def read(session: Session) -> EntriesDocument:
+        names, cursor = await listing.scan(session, pattern, option("cursor", ""), option("limit", ROWS_DEFAULT), "")
+        return await _listed(session, list(map(split_name, names)), cursor)
+
+    return json_answer(await call.perform(read))
+
+
+async def _listed(session: Session, keys: list[Key], cursor: str) -> EntriesDocument:
+    found = await for_each(session, keys, partial(_summary, session))
+    return EntriesDocument([one for one in found if one.type != "none"], cursor or None)
 
 
 async def _summary(session: Session, key: Key) -> EntrySummary:
     found = await session.get(key)
     kind, size_bytes, expiry_ms = summary_of(key[1], found)
     preview = found.siblings[-1].value[:PREVIEW_BYTES].decode(errors="replace") if found.siblings else ""
-    return EntrySummary(name_of(key[1]), kind, size_bytes, _ttl_ms(session, expiry_ms), len(found.siblings), preview)
+    ttl_ms, names = _ttl_ms(session, expiry_ms), (name_of(key[0]), name_of(canonical_name(*key)))
+    return EntrySummary(name_of(key[1]), kind, size_bytes, ttl_ms, len(found.siblings), preview, *names)
 
 
 def _ttl_ms(session: Session, expiry_ms: int) -> int | None:
@@ -172,12 +213,15 @@ def _ttl_ms(session: Session, expiry_ms: int) -> int | None:
 
 
 async def get_entry(call: Call) -> web.StreamResponse:
-    key, options = _key(call), call.options
+    key, option = _key(call), call.options.get
+    view = entries.View(
+        option("after"), option("limit", ROWS_DEFAULT), option("contains", b""), option("reverse", False)
+    )
 
     async def read(session: Session) -> EntryDocument:
         found = await session.get(key)
         kind, size_bytes, expiry_ms = summary_of(key[1], found)
-        page = await entries.contents(session, key, found, options.get("after"), options.get("limit", ROWS_DEFAULT))
+        page = await entries.contents(session, key, found, view)
         return EntryDocument(
             kind,
             size_bytes,
@@ -187,6 +231,7 @@ async def get_entry(call: Call) -> web.StreamResponse:
             _documents_of(found.siblings),
             [_row(row) for row in page.rows],
             None if page.after is None else name_of(page.after),
+            name_of(canonical_name(*key)),
         )
 
     return await send(call, 200, json_headers(), msgspec.json.encode(await call.perform(read)))

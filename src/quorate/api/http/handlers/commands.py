@@ -1,0 +1,106 @@
+"""Runs Redis commands for the dashboard's command line.
+
+Each request opens a connection to the node's Redis server in memory, logged in as the request's user. So rights, limits
+and the audit log apply exactly as they do on the Redis port.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Annotated, Any, Final
+
+import msgspec
+from aiohttp import web
+
+from quorate.api.http.bodies import read_document
+from quorate.api.http.call import Call, json_answer
+from quorate.api.http.documents import Name, bytes_of, name_of
+from quorate.api.http.problems import Problem
+from quorate.api.resp import replies
+from quorate.api.resp.command import BLOCKING, CommandTable
+from quorate.base.errors import CallerError
+
+REPLY_BYTES_MAX: Final = 256 * 1024
+_REFUSED: Final = {
+    **dict.fromkeys(
+        (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"), "it waits for messages. Use a Redis client, such as redis-cli"
+    ),
+    **dict.fromkeys((b"AUTH", b"HELLO", b"RESET", b"QUIT"), "commands run as the user who has logged in over HTTP"),
+    b"CLIENT REPLY": "every command has a reply",
+}
+_BLOCKS: Final = "it waits for a write. Use its form that does not block, or a Redis client, such as redis-cli"
+
+
+class CommandsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Redis commands, each a list of its name and arguments. They run in order, on a connection of their own."""
+
+    commands: Annotated[list[Annotated[list[Name], msgspec.Meta(min_length=1)]], msgspec.Meta(max_length=1_000)]
+
+
+class RepliesDocument(msgspec.Struct, frozen=True):
+    """The replies in RESP2. `truncated` is true if they exceed 256 KiB, or the node has closed the connection. A
+    command without a reply may still have run."""
+
+    resp: Name
+    truncated: bool
+
+
+class _Collector(asyncio.Transport):
+    """A transport that keeps the start of what the Redis server writes."""
+
+    def __init__(self, peer: Any) -> None:
+        super().__init__({"peername": peer})
+        self.data = bytearray()
+        self.closed = asyncio.Event()
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        self.data += data[: REPLY_BYTES_MAX + 1 - len(self.data)]
+
+    def close(self) -> None:
+        self.closed.set()
+
+    def is_closing(self) -> bool:
+        return self.closed.is_set()
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def _ignore(self, *arguments: Any, **options: Any) -> None:
+        """Flow control is needless, because all input arrives in one piece and no output waits."""
+
+    abort = close
+    pause_reading = resume_reading = set_write_buffer_limits = _ignore
+
+
+async def run_commands(call: Call) -> web.StreamResponse:
+    commands = [list(map(bytes_of, one)) for one in (await read_document(call, CommandsRequest)).commands]
+    server = call.server.redis
+    if server is None:
+        raise Problem("unavailable", "this server does not run Redis commands", {"Retry-After": "1"})
+    for arguments in commands:
+        _check(server.commands, arguments)
+    connection, transport = server.connect(), _Collector(call.request.get_extra_info("peername"))
+    try:
+        connection.connection_made(transport)
+        if connection.closing:
+            raise Problem("overloaded", "this node's limit of Redis clients is reached", {"Retry-After": "1"})
+        connection.log_in(call.login)
+        # QUIT makes the server close the connection after the last reply.
+        connection.data_received(b"".join(map(replies.bulks, [*commands, [b"QUIT"]])))
+        await transport.closed.wait()
+    finally:
+        connection.connection_lost(None)
+    is_whole = len(transport.data) <= REPLY_BYTES_MAX and transport.data.endswith(replies.OK)
+    return json_answer(RepliesDocument(name_of(bytes(transport.data[: -len(replies.OK)])), not is_whole))
+
+
+def _check(table: CommandTable, arguments: list[bytes]) -> None:
+    """Raise `CallerError` for a command that needs a lasting connection."""
+    words, command = [argument.upper() for argument in arguments], table.find(arguments[0])
+    reason = _REFUSED.get(words[0]) or _REFUSED.get(b" ".join(words[:2]))
+    if command is not None and BLOCKING in command.flags:
+        after_block = words[words.index(b"BLOCK") :] if b"BLOCK" in words else []
+        if not command.name.startswith("xread") or b"STREAMS" in after_block:
+            reason = _BLOCKS
+    if reason:
+        raise CallerError(f"{words[0].decode()} cannot run here, because {reason}")

@@ -1,0 +1,104 @@
+"""POST /v1/commands: Redis commands with the rights of the HTTP request's user."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+import pytest
+
+from quorate.api.http.handlers.commands import REPLY_BYTES_MAX
+from quorate.api.resp.server import RespServer
+from tests.unit.http_session import Reply, Session, run
+from tests.unit.user_examples import SHOP, basic
+
+
+def run_with_redis(story: Callable[[Session], Awaitable[None]], **options: Any) -> None:
+    async def with_redis(http: Session) -> None:
+        http.scheduler.call_soon = asyncio.get_running_loop().call_soon  # type: ignore[method-assign,assignment]
+        http.server.logins.renew({"shop": SHOP})
+        redis = RespServer(http.store, http.clock, http.scheduler, logins=http.server.logins, **options)
+        http.server.redis = redis
+        await story(http)
+        assert not redis.connections
+
+    run(with_redis, password="sesame")
+
+
+async def ask(http: Session, *lines: str, **headers: str) -> Reply:
+    body = msgspec.json.encode({"commands": [line.split() for line in lines]})
+    usual = {"Authorization": "Bearer sesame", "Content-Type": "application/json"}
+    return await http.ask("POST", "/v1/commands", body, usual | headers)
+
+
+def test_commands_run_in_order_on_one_connection() -> None:
+    async def story(http: Session) -> None:
+        reply = await ask(http, "SELECT 2", "MULTI", "SET a 1", "EXEC", "GET a", "NOPE", "SET b 2")
+        first, _, last = reply.json()["resp"].partition("-ERR unknown command")
+        assert first == "+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n$1\r\n1\r\n" and last.endswith("\r\n+OK\r\n")
+        assert (await ask(http, "GET a")).json() == {"resp": "$-1\r\n", "truncated": False}
+        assert (await ask(http, *["INCR n"] * 1_000)).json()["resp"].endswith(":1000\r\n")
+
+    run_with_redis(story)
+
+
+def test_a_user_has_the_rights_of_a_redis_connection(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    denied = ("GET payroll:boss", "SET catalog:x 1", "CONFIG GET *", "KV.DROP carts", "COPY payroll:boss carts:b")
+
+    async def story(http: Session) -> None:
+        await ask(http, "SET payroll:boss 9999")
+        lines = ("ACL WHOAMI", "SET carts:a 1", *denied, "KEYS *")
+        replies = (await ask(http, *lines, Authorization=basic("shop"))).json()["resp"].split("\r\n")
+        assert replies[:3] == ["$4", "shop", "+OK"]
+        assert [reply.split()[0] for reply in replies[3:8]] == ["-NOPERM"] * len(denied)
+        assert replies[8:] == ["*1", "$7", "carts:a", ""]
+        assert (await ask(http, "PING", Authorization=basic("shop", "wrong"))).status == 401
+
+    run_with_redis(story)
+    assert sum("denied user=shop address=127.0.0.1" in record.getMessage() for record in caplog.records) == len(denied)
+
+
+def test_a_page_of_another_origin_runs_nothing() -> None:
+    async def story(http: Session) -> None:
+        assert (await ask(http, "SET a 1", Origin="http://elsewhere.example")).status == 403
+        assert (await ask(http, "SET a 1", **{"Content-Type": "text/plain"})).status == 415
+        assert (await ask(http, "GET a", Origin=f"http://127.0.0.1:{http.port}")).json()["resp"] == "$-1\r\n"
+
+    run_with_redis(story)
+
+
+def test_a_command_that_needs_a_lasting_connection_is_refused_before_any_has_run() -> None:
+    refused = (
+        *("blpop q 0", "BZMPOP 0 1 z MIN", "BLMOVE a b LEFT LEFT 0", "XREAD block 0 STREAMS s $"),
+        *("XREADGROUP GROUP streams c BLOCK 0 STREAMS s >", "SUBSCRIBE c", "psubscribe *", "SSUBSCRIBE c"),
+        *("AUTH default sesame", "HELLO 3", "RESET", "QUIT", "CLIENT reply off"),
+    )
+
+    async def story(http: Session) -> None:
+        for line in refused:
+            reply = await ask(http, "SET a 1", line)
+            assert reply.status == 400 and reply.json()["detail"].startswith(line.split()[0].upper())
+        assert (await ask(http, "GET a")).json()["resp"] == "$-1\r\n"
+        assert (await ask(http, "XREAD STREAMS block 0")).status == 200
+
+    run_with_redis(story)
+
+
+def test_long_replies_are_cut_off_and_later_commands_still_run() -> None:
+    async def story(http: Session) -> None:
+        reply = (await ask(http, f"SETRANGE a {REPLY_BYTES_MAX} x", "GET a", "SET b 1")).json()
+        assert reply["truncated"] and len(reply["resp"]) <= REPLY_BYTES_MAX
+        assert (await ask(http, "GET b")).json()["resp"] == "$1\r\n1\r\n"
+
+    run_with_redis(story)
+
+
+def test_the_limit_of_redis_clients_applies() -> None:
+    async def story(http: Session) -> None:
+        assert (await ask(http, "PING")).status == 503
+
+    run_with_redis(story, connections_max=0)
