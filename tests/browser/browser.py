@@ -36,6 +36,7 @@ _NOT_YET = (
     NoSuchElementException,
     StaleElementReferenceException,
 )
+_ANSWERED = ("live", "degraded", "limited")
 DEADLINE_S = max(120.0, EVENT_TIMEOUT_S)
 
 
@@ -52,7 +53,7 @@ class Page:
         for kind in ("browser", "performance"):
             self.driver.get_log(kind)
         self.driver.get(f"{self.origin}/ui/#{view}")
-        self.until(lambda: self["connection"].get_attribute("data-state") == "live", "the page is live")
+        self.until(lambda: self.attribute("connection", "data-state") in _ANSWERED, "the node has answered")
 
     def show(self, view: str) -> None:
         self.driver.find_element(By.CSS_SELECTOR, f'nav a[href="#{view}"]').click()

@@ -26,6 +26,11 @@ from tests.conftest import free_base_port, run_cli
 from tests.integration.running_up import Up
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
+VIEWS = (
+    *("overview", "data/games/leaderboard", "data/%3a/users/bob", "data/jobs/events", "data/dynamodb.orders"),
+    *("commands", "activity", "buckets", "cluster"),
+)
+TYPED = ("HGETALL users:alice\n", "GET users:bob\n", "INCR visits\n", "BLPOP jobs:queue 0\n", "zra")
 SLOW_SCRIPT = "for i = 1, 300 do redis.call('HINCRBY', KEYS[1], i % 50, i) end"
 
 
@@ -39,6 +44,13 @@ def fill(client: Any) -> None:
     client.hset("users:alice", mapping={"name": "Alice", "plan": "team", "visits": 42})
     client.zadd("games:leaderboard", {f"player-{number}": number * 7 % 1_000 for number in range(2_000)})
     client.set("reports:2026-q4.pdf", b"%PDF" * 150_000)
+    profile = {"id": 7, "name": "Bob", "admin": False, "tags": ["beta", "eu"], "address": {"city": "Oslo", "floor": 3}}
+    client.set("users:bob", json.dumps(profile))
+    for number in range(12):
+        client.xadd("jobs:events", {"kind": "order", "body": json.dumps({"order": number})})
+    for group, count in (("billing", 12), ("mail", 4)):
+        client.xgroup_create("jobs:events", group, "0")
+        client.xreadgroup(group, "worker-1", {"jobs:events": ">"}, count=count)
     with suppress(redis.ResponseError):  # A busy machine may exceed the time limit.
         client.eval(SLOW_SCRIPT, 1, "jobs:totals")
 
@@ -76,10 +88,14 @@ def take_all(page: Page, folder: Path | None) -> None:
     page.open_key("carts", "alice")
     page.until(lambda: page.all("#replicas-ring svg") and page.all("#keys a") and page.all(".picks a"), "all is shown")
     take(page, IMAGES / "dashboard-inspect.png", 1440, 1010, "dark")
-    for view in ("overview", "data/games/leaderboard", "data/dynamodb.orders", "activity", "cluster") if folder else ():
+    for view in VIEWS if folder else ():
         page.open(view)
+        for line in TYPED if view == "commands" else ():
+            page["command"].send_keys(line)
         for width, height in ((1600, 1000), (390, 1700)):
-            take(page, (folder or IMAGES) / f"{view.replace('/', '-')}-{width}.png", width, height)
+            take(
+                page, (folder or IMAGES) / f"{view.replace('/', '-').replace('%3a', 'all')}-{width}.png", width, height
+            )
 
 
 def main() -> int:

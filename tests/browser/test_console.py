@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
@@ -18,9 +19,10 @@ from selenium.webdriver.common.keys import Keys
 
 from tests.boto_clients import SESSION, options
 from tests.browser.browser import DEADLINE_S, Page, browser, create_orders
-from tests.conftest import Cluster, clusters, free_base_port
+from tests.conftest import Cluster, MakeCluster, clusters, free_base_port
 from tests.integration.running_up import Up
 from tests.settled import eventually
+from tests.unit.user_examples import basic
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("chromium", "chromedriver")]
 
@@ -75,6 +77,7 @@ def test_a_string_keeps_its_lifetime_and_content_type(page: Page, node: Cluster,
     client.expire("carts:alice", HOUR_S)
     expiry = client.pexpiretime("carts:alice")
     page.open_key("carts", "alice")
+    page.click("json-source")
     page.fill("value", '{"milk": 2}')
     page.edit("save")
     assert ask(node, "GET", "alice") == (b'{"milk": 2}', "application/json")
@@ -182,6 +185,143 @@ def test_a_key_is_created(page: Page, client: Any) -> None:
     assert client.get("notes:..") == b"hello"
 
 
+def search(page: Page, text: str, *expected: str) -> None:
+    page.fill("search-prefix", text + Keys.ENTER)
+    page.until_listed(lambda: page.texts("#keys a") == list(expected) and page.text("keys-note"), f"{text} is found")
+
+
+def test_keys_are_found_by_pattern_and_by_their_redis_names(page: Page, client: Any) -> None:
+    client.mset(dict.fromkeys(("pets:rex", "pets:tom", "pets:trex", "vets:rex", ":1:rex"), "1"))
+    page.open("data/pets")
+    page.until(lambda: "vets" in page.text("data-buckets"), "the buckets are listed")
+    search(page, "*re?", "rex", "trex")
+    search(page, ":1:rex")
+    page.click("keys-everywhere")
+    page.until_listed(lambda: page.texts("#keys a") == [":1:rex"], "it is found in the default bucket")
+    search(page, "?ets:rex", "pets:rex", "vets:rex")
+    page.click("pick-pets")
+    search(page, "vets:rex", "vets:rex")
+    page.all("#keys a")[0].click()
+    page.until(lambda: page.text("entry-name") == "vets:rex", "the key is shown")
+    page.edit("entry-delete", "confirm-yes")
+    assert (page.texts("#keys a"), client.exists("vets:rex", "pets:rex")) == ([], 1)
+    page.check_conduct(BUSY)
+
+
+def test_a_large_sorted_set_is_ordered_by_score_and_searched(page: Page, client: Any) -> None:
+    def shows(first: list[str], count: int) -> None:
+        def holds() -> bool:
+            names = page.texts("#entry-members tbody th")
+            return names[: len(first)] == first and len(names) == count
+
+        page.until(holds, f"the page begins with {first}")
+
+    client.zadd("games:board", {f"player-{number}": -number for number in range(5_000)})
+    page.open_key("games", "board")
+    shows(["player-4999", "player-4998"], 100)
+    page.click("order-1")
+    shows(["player-0", "player-1", "player-2"], 100)
+    page.click("page-next")
+    shows(["player-100"], 100)
+    page.fill("member-search", "R-499" + Keys.ENTER)
+    shows(["player-499", "player-4990"], 11)
+    page.fill("member-value-0", "-9000")
+    page.edit("member-save-0")
+    shows(["player-4990"], 11)
+    page.check_conduct(BUSY)
+
+
+def test_json_is_formatted_and_its_siblings_merge_into_valid_json(page: Page, node: Cluster) -> None:
+    older = {"id": 12345678901234567890, "items": ["milk", "milk", "tea"], "to": {"city": "Oslo"}, "note": MARKUP}
+    newer = {"id": older["id"], "items": ["milk", "eggs"], "to": {"city": "Rome", "zip": '0"1'}}
+    for value in (older, newer):
+        ask(node, "PUT", "erin", json.dumps(value).encode(), Content_Type="application/json", Quorate_Context="")
+    page.open_key("carts", "erin")
+    assert "to.city" in page.text("merge-note")
+    page.edit("save")
+    merged = older | newer | {"items": ["milk", "milk", "tea", "eggs"]}
+    assert json.loads(ask(node, "GET", "erin")[0]) == json.loads(page.text("json")) == merged
+    assert '\n  "id": 12345678901234567890,\n' in page.text("json")
+    assert page.all("main img") == []
+    page.check_conduct(BUSY)
+
+
+def test_a_stream_shows_its_groups_with_their_lag(page: Page, client: Any) -> None:
+    for number in range(5):
+        client.xadd("ordered:events", {"number": number}, f"{number + 1}-0")
+    client.xgroup_create("ordered:events", MARKUP, "0")
+    client.xreadgroup(MARKUP, "worker-1", {"ordered:events": ">"}, count=2)
+    page.open_key("ordered", "events")
+    page.until(lambda: page.texts("#groups tbody :is(th, td)") == [MARKUP, "3", "2", "1", "2-0"], "the group is shown")
+    page.click("group-0")
+    page.until(lambda: page.texts("#consumers tbody :is(th, td)")[:2] == ["worker-1", "2"], "its consumer is shown")
+    page.check_conduct(BUSY)
+
+
+def enter(page: Page, line: str) -> str:
+    """Type a command, and return the text of its reply."""
+    count = len(page.all("#transcript > li"))
+    page["command"].send_keys(line, Keys.ENTER)
+    page.until(lambda: len(page.all("#transcript > li > .reply:not(.note)")) > count, f"{line} is answered")
+    return page.texts("#transcript > li > .reply")[-1]
+
+
+def test_the_command_line_works_like_redis_cli(page: Page, client: Any) -> None:
+    page.open("commands")
+    assert enter(page, r'''RPUSH ordered:typed "a b\x00\xff" '<img src=x>' ""''') == "(integer) 3"
+    assert client.lrange("ordered:typed", 0, -1) == [b"a b\x00\xff", b"<img src=x>", b""]
+    assert enter(page, "lrange ordered:typed 0 -1") == r'''"a b\x00\xff""<img src=x>"''' + '""'
+    assert [enter(page, line) for line in ("MULTI", "INCRBY ordered:n 9007199254740993")] == ["OK", "QUEUED"]
+    assert not client.exists("ordered:n")
+    assert enter(page, "EXEC") == "(integer) 9007199254740993"
+    assert [enter(page, line) for line in ("SELECT 3", "SET a 1", "GET b")] == ["OK", "OK", "(nil)"]
+    assert client.get("redis-db-3:a") == b"1"
+    for line in ("BLPOP ordered:typed 0", "SUBSCRIBE news", "WATCH a"):
+        assert "redis-cli" in enter(page, line)
+    assert "quote" in enter(page, 'SET a "1')
+    page["command"].send_keys("FLUSHALL", Keys.ENTER)
+    page.click("confirm-no")
+    page["command"].send_keys("hgeta", Keys.TAB)
+    assert page["command"].get_attribute("value") == "HGETALL "
+    page["command"].send_keys(Keys.ARROW_UP)
+    assert page["command"].get_attribute("value") == "FLUSHALL"
+    assert client.exists("ordered:typed") and page.all("main img") == []
+    page.check_conduct((*BUSY, "status of 400"))
+
+
+def test_a_reader_is_offered_no_edit_and_cannot_write_by_command(page: Page, make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(1, password="sesame", patient=True)
+    password = cluster.document("user", "set", "ann", "--read", "carts", "--password", "sesame")["password"]
+    cluster.output("put", "carts", "alice", "milk", "--password", "sesame")
+    page.origin, send = f"http://{cluster.members[0].http_address}", page.driver.execute_cdp_cmd
+    send("Network.setExtraHTTPHeaders", {"headers": {"Authorization": basic("ann", password)}})
+    try:
+        page.open_key("carts", "alice")
+        page.until(lambda: not page["key-new"].is_displayed(), "no new key is offered")
+        assert [one.text for one in page.all("#entry button") if one.is_displayed()] == ["Reload"]
+        page.show("commands")
+        assert enter(page, "GET carts:alice") == '"milk"'
+        for line in ("DEL carts:alice", "GET payroll:boss", "KV.STATUS"):
+            assert enter(page, line).startswith("NOPERM")
+    finally:
+        send("Network.setExtraHTTPHeaders", {"headers": {}})
+
+
+def test_every_bucket_is_listed_with_its_kind_and_size(page: Page, client: Any) -> None:
+    def row(name: str) -> list[str]:
+        cells = page.texts("#bucket-list tbody :is(th, td)")
+        return cells[cells.index(name) + 1 :][:3] if name in cells else []
+
+    client.mset({"plain:a": "x" * 2_048, "plain:b": "x"})
+    page.open("buckets")
+    page.until(lambda: row("plain"), "a bucket without properties is listed")
+    assert row("plain")[:2] == ["siblings", "2"] and row("plain")[2].endswith("KiB")
+    assert row("ordered")[0] == "no conflicts"
+    page.open("data/plain")
+    page.click("key-new")
+    page.until(lambda: len(page.all("#new-type option:disabled")) == 2, "lists and streams are not offered")
+
+
 def write_item(page: Page, *buttons: str) -> None:
     """Click these, and wait until the editor has closed."""
     for button in buttons:
@@ -276,7 +416,7 @@ def test_every_view_takes_the_width_of_the_window(page: Page, client: Any, width
         const view = document.querySelector("section:not([hidden])");
         return scrollWidth === clientWidth && view.clientWidth > clientWidth - 60"""
     page.until(lambda: page.driver.execute_script(fits), "the key fits")
-    for view in ("overview", "activity", "buckets", "cluster"):
+    for view in ("overview", "commands", "activity", "buckets", "cluster"):
         page.show(view)
         page.until(lambda: page.driver.execute_script(fits), f"{view} fits")
 
@@ -311,6 +451,10 @@ def test_the_summary_follows_a_node_that_is_killed(driver: webdriver.Chrome, tmp
         page.resize(1500, 1000)
         page.open()
         page.until(lambda: page.text("tile-nodes") == "3 of 3", "all nodes are up")
+        page.until(lambda: page.attribute("health", "data-level") == "good", "a fresh cluster is green")
+        assert "one host" in page.text("health-findings")
+        page.until(lambda: page.all("#local-n2-kill"), "the faults are offered")
+        assert not page.all("#local-n1-kill"), "the page could not start its own node again"
         page.fill("locate-bucket", "carts")
         page.fill("locate-key", "alice")
         page.press("locate-go")
@@ -320,6 +464,7 @@ def test_the_summary_follows_a_node_that_is_killed(driver: webdriver.Chrome, tmp
         page.until(lambda: "n3 cannot be reached" in page.text("health-findings"), "it names the node")
         page.press("local-n2-kill")
         page.until(lambda: page.attribute("health", "data-level") == "error", "no quorum is left")
+        assert (page.attribute("connection", "data-state"), page.text("connection")) == ("outage", "2 of 3 down")
         for name in ("n2", "n3"):
             page.press(f"local-{name}-start")
             page.until(lambda name=name: page.attribute(f"local-{name}", "data-state") == "running", "it runs")
@@ -328,6 +473,8 @@ def test_the_summary_follows_a_node_that_is_killed(driver: webdriver.Chrome, tmp
         page.until(lambda: page.attribute("charts", "data-points") not in ("", "0"), "the charts have a history")
         page.show("cluster")
         page.until(lambda: len(page.all("#members tbody tr")) == 3, "the members are listed")
+        assert page.all("#weigh-n1") and not page.all("#leave-n1"), "n=3 needs all three"
+        page.until(lambda: page.text("connection") == "live", "the header is green again")
         page.check_conduct(BUSY)
     finally:
         up.end()

@@ -62,4 +62,10 @@ export function segment(name) {
 
 export const where = async (bucket, key) => get(`/v1/where/${segment(bucket)}/${segment(key)}`);
 
+/** `{properties, locked}` of a bucket. `locked` says why the user cannot write to it, or is empty. */
+export async function accessTo(bucket) {
+  const { properties, may_write: mayWrite } = await get(`/v1/buckets/${segment(bucket)}`);
+  return { properties, locked: mayWrite === false ? "You may only read this bucket." : properties.read_only ? "This bucket is read-only." : "" };
+}
+
 export const entryPath = (bucket, key) => `/v1/buckets/${segment(bucket)}/entry?key=${escaped(key)}`;

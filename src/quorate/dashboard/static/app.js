@@ -4,11 +4,12 @@ import { drawActivity } from "./activity.js";
 import { get } from "./api.js";
 import { openData, setUpBrowser } from "./browser.js";
 import { drawBuckets, setUpBuckets } from "./buckets.js";
+import { openCommands, setUpCommands } from "./commands.js";
 import { byId, clock, say } from "./dom.js";
 import { drawHealing } from "./healing.js";
 import { drawHealth, drawUnknownHealth } from "./health.js";
 import { drawHistory, setUpHistory } from "./history.js";
-import { drawLocal } from "./local.js";
+import { drawLocal, isLocal } from "./local.js";
 import { drawMembers, drawTransfer, members, setUpMembership } from "./membership.js";
 import { unescaped } from "./names.js";
 import { drawNodes } from "./nodes.js";
@@ -18,7 +19,8 @@ import { drawStaleness } from "./staleness.js";
 import { setUpTables } from "./tables.js";
 
 const POLL_MS = 1000;
-const VIEWS = ["overview", "data", "activity", "buckets", "cluster"];
+const LATE_MS = 4000;
+const VIEWS = ["overview", "data", "commands", "activity", "buckets", "cluster"];
 const FORMER_VIEWS = { inspect: "data", membership: "cluster" };
 const NO_ADMIN = "Only admins can see the cluster. The Data view shows the buckets that you may read.";
 let settings = null;
@@ -36,6 +38,7 @@ function showView() {
   for (const link of document.querySelectorAll("nav a")) link.ariaCurrent = link.hash === `#${view}` ? "page" : null;
   if (view === "buckets") drawBuckets().catch((error) => say(byId("bucket-result"), error.message, true));
   if (view === "data") openData(...names);
+  if (view === "commands") openCommands();
   wake();
 }
 
@@ -45,36 +48,43 @@ async function poll() {
     const [ring, buckets] = await Promise.all([get("/v1/cluster/ring"), get("/v1/buckets?configured=true")]);
     settings = { ring, buckets };
   }
-  byId("cluster-line").textContent = `cluster ${cluster.cluster_id} · through ${cluster.seen_by}`;
-  drawHealth(cluster, transfers, settings.buckets);
+  byId("cluster-line").textContent = `cluster ${cluster.cluster_id.slice(0, 8)} · through ${cluster.seen_by}`;
+  byId("cluster-line").title = cluster.cluster_id;
+  const { level } = drawHealth(cluster, transfers, settings.buckets, await isLocal());
+  const down = cluster.members.filter((member) => member.report.state !== "up").length;
+  if (down) connection(level === "error" ? "outage" : "degraded", `${down} of ${cluster.members.length} down`);
+  else connection(...level === "error" ? ["outage", "needs attention"] : ["live", "live"]);
   followRing(settings.ring, cluster);
   drawNodes(cluster);
   drawRegions(cluster.regions);
   drawHealing(cluster.members);
   drawTransfer(transfers);
   const { view } = route();
-  if (view === "overview") await Promise.all([drawHistory(cluster), drawLocal()]);
+  if (view === "overview") await Promise.all([drawHistory(cluster), drawLocal(cluster.seen_by)]);
   if (view === "activity") await drawActivity();
   if (view === "cluster") {
     drawStaleness(performance.now());
-    drawMembers(await members(), cluster.partitions);
+    drawMembers(await members(), cluster.partitions, transfers.plan, settings.buckets);
   }
 }
 
 /** Poll while the page is visible. It ends if the user is no admin, since each refusal goes to the audit log. */
 async function run() {
   for (;;) {
+    // A paused or overloaded node leaves the request open, long before it times out.
+    const late = setTimeout(() => lostAt ?? connection("late", "waiting for an answer"), LATE_MS);
     try {
       if (!document.hidden) {
         await poll();
         lostAt = null;
-        connection("live", "live");
       }
     } catch (error) {
       if (error.status === 403) return showNoAdmin();
       lostAt ??= Date.now();
       connection("lost", `${error.message} since ${clock(lostAt)}`);
-      drawUnknownHealth("This node does not answer", "The figures below are out of date. Open the console of another node.");
+      drawUnknownHealth("This node does not answer", "The figures below are out of date. Open the dashboard of another node.");
+    } finally {
+      clearTimeout(late);
     }
     await new Promise((resolve) => {
       wake = resolve;
@@ -86,15 +96,14 @@ async function run() {
 function showNoAdmin() {
   connection("limited", "not an admin");
   drawUnknownHealth("You are not an admin", NO_ADMIN);
-  for (const link of document.querySelectorAll("nav a")) link.hidden = link.hash !== "#data";
-  if (route().view !== "data") location.hash = "#data";
+  for (const link of document.querySelectorAll("nav a")) link.hidden = !["#data", "#commands"].includes(link.hash);
+  if (!["data", "commands"].includes(route().view)) location.hash = "#data";
 }
 
 function connection(state, text) {
   const line = byId("connection");
-  if (line.textContent === text) return; // A screen reader would repeat it.
   line.dataset.state = state;
-  line.textContent = text;
+  if (line.textContent !== text) line.textContent = text; // A screen reader would repeat it.
 }
 
 function onKey(event) {
@@ -109,6 +118,7 @@ function onKey(event) {
 
 setUpBrowser();
 setUpBuckets();
+setUpCommands();
 setUpHistory();
 setUpMembership();
 setUpRing();

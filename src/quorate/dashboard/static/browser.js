@@ -1,12 +1,13 @@
-// The Data view: buckets and tables, and a bucket's keys by prefix. `entry.js` shows the chosen key, and `tables.js` a table.
+// The Data view: buckets and tables, and keys by prefix, pattern or Redis name. `entry.js` shows the chosen key, and `tables.js` a table.
 
 import { dynamodb, get, segment } from "./api.js";
-import { badge, byId, counted, duration, h, say, show, size, table } from "./dom.js";
+import { badge, byId, counted, duration, h, say, show, size, sum, table } from "./dom.js";
 import { closeEntry, newEntry, openEntry, watchEdits } from "./entry.js";
-import { TABLES_BUCKET, TABLE_PREFIX, escaped, isTable, linkTo, same, shown } from "./names.js";
+import { ALL, TABLES_BUCKET, TABLE_PREFIX, escaped, isTable, kindOf, linkTo, same, shown } from "./names.js";
 import { openTable } from "./tables.js";
 
 const PAGE_KEYS = 50;
+const EXAMINED_MAX = 1000; // By one request. The number grows while a pattern leaves pages short.
 const REQUESTS_MAX = 40; // For one page: the node may answer with empty ones.
 const BUCKET_PAGES = 5; // Loaded without a click.
 const KEYS_MAX = 2000;
@@ -14,29 +15,35 @@ let buckets = [];
 let bucketsCursor = "";
 let tables = []; // Their names, after `TABLE_PREFIX`.
 let lastTable; // Set if there are more.
-let bucket;
-let key;
-let search = { prefix: "", entries: [], cursor: null };
+let bucket; // May be `ALL`.
+let chosen = []; // The bucket and key that are shown.
+let search = { text: "", entries: [], cursor: null };
+
+const isPattern = (text) => /[*?[]/.test(text);
 
 export function setUpBrowser() {
   byId("search-form").addEventListener("submit", (event) => {
     event.preventDefault();
-    beginSearch();
+    const text = byId("search-prefix").value;
+    if (buckets.some((one) => text.startsWith(`${one.bucket}:`))) searchAll(text);
+    else beginSearch();
   });
+  byId("keys-everywhere").addEventListener("click", () => searchAll(isPattern(search.text) ? search.text : `*${search.text.replaceAll("\\", "\\\\")}*`));
   byId("keys-more").addEventListener("click", () => continueSearch(search));
   byId("data-more-buckets").addEventListener("click", () => loadBuckets(bucketsCursor));
   byId("data-more-tables").addEventListener("click", () => loadTables(lastTable));
-  byId("key-new").addEventListener("click", () => newEntry(bucket ?? ""));
+  byId("key-new").addEventListener("click", () => newEntry(bucket === ALL ? "" : bucket ?? ""));
   for (const id of ["keys", "data-buckets", "data-tables"]) byId(id).addEventListener("keydown", onArrow);
   watchEdits(onEdited);
 }
 
-/** Show a bucket, and one of its keys. Both are optional. */
-export async function openData(newBucket, newKey) {
+/** Show a bucket, and one of its keys. Both are optional. After `ALL`, the key comes with its own bucket. */
+export async function openData(newBucket, ...rest) {
   const changed = !same(bucket, newBucket);
-  [bucket, key] = [newBucket ?? bucket, newKey];
-  if (key === undefined || isTable(bucket)) closeEntry();
-  else openEntry(bucket, key);
+  bucket = newBucket ?? bucket;
+  chosen = bucket === ALL ? rest : [bucket, ...rest];
+  if (chosen.length < 2 || isTable(chosen[0])) closeEntry();
+  else openEntry(chosen[0], chosen[1]);
   if (changed && newBucket !== undefined) byId("search-prefix").value = "";
   if (changed && bucket !== undefined) beginSearch();
   else drawKeys();
@@ -48,6 +55,7 @@ async function loadBuckets(cursor = "", pagesLeft = BUCKET_PAGES) {
   try {
     const page = await get(`/v1/buckets${cursor && `?cursor=${cursor}`}`);
     buckets = [...(cursor ? buckets.filter((old) => !page.buckets.some((one) => same(one.bucket, old.bucket))) : []), ...page.buckets.filter((one) => !isTable(one.bucket) && one.bucket !== TABLES_BUCKET)];
+    buckets.sort((one, other) => shown(one.bucket).localeCompare(shown(other.bucket), "en", { numeric: true }));
     bucketsCursor = page.cursor ?? "";
     say(byId("data-note"), buckets.length ? `Counts are estimates${page.incomplete ? ", and some replicas did not answer" : ""}.` : "There are no keys yet.");
     if (!cursor && page.buckets.some((one) => isTable(one.bucket))) await loadTables();
@@ -75,18 +83,29 @@ async function loadTables(after) {
 }
 
 function drawBuckets() {
-  const pick = (name, label, note) => h("li", {}, h(
-    "a", { href: linkTo(name), id: `pick-${escaped(name)}`, "aria-current": same(name, bucket) && "true" }, h("span", { class: "name" }, label), note && h("span", { class: "note" }, note),
+  const pick = (name, label, note, kind) => h("li", {}, h(
+    "a", { href: linkTo(name), id: `pick-${escaped(name)}`, "aria-current": same(name, bucket) && "true" },
+    h("span", { class: "bar" }, h("span", { class: "name" }, label), kind && badge(`kind ${kind}`, kind)), note && h("span", { class: "note" }, note),
   ));
-  show(byId("data-buckets"), buckets.map(({ bucket: name, keys = 0, bytes = 0 }) => pick(name, shown(name), `${counted(keys, "key")} · ${size(bytes)}`)));
+  const amount = (some) => `${counted(sum(some.map((one) => one.keys ?? 0)), "key")} · ${size(sum(some.map((one) => one.bytes ?? 0)))}`;
+  show(byId("data-buckets"), buckets.length > 0 && pick(ALL, "All buckets", amount(buckets)), buckets.map((one) => pick(one.bucket, shown(one.bucket), amount([one]), kindOf(one))));
+  byId("key-new").hidden = buckets.some((one) => same(one.bucket, bucket) && (one.may_write === false || one.properties.read_only));
   show(byId("data-tables"), tables.map((name) => pick(name, name.slice(TABLE_PREFIX.length))));
   byId("data-tables-part").hidden = !tables.length;
   byId("data-more-tables").hidden = !lastTable;
   byId("data-more-buckets").hidden = !bucketsCursor;
 }
 
+function searchAll(text) {
+  byId("search-prefix").value = text;
+  bucket = ALL;
+  history.pushState(null, "", linkTo(ALL));
+  drawBuckets();
+  beginSearch();
+}
+
 function beginSearch() {
-  search = { prefix: byId("search-prefix").value, entries: [], cursor: "" };
+  search = { text: byId("search-prefix").value, entries: [], cursor: "" };
   byId("table-view").hidden = !isTable(bucket);
   byId("keys-card").hidden = byId("entry-cards").hidden = isTable(bucket);
   if (isTable(bucket)) openTable(bucket.slice(TABLE_PREFIX.length));
@@ -101,12 +120,12 @@ async function continueSearch(own) {
   drawKeys();
   try {
     for (let count = 0; count < REQUESTS_MAX && own === search && own.cursor !== null && own.entries.length < wanted; count += 1) {
-      const query = `prefix=${escaped(own.prefix)}&limit=${wanted - own.entries.length}${own.cursor && `&cursor=${escaped(own.cursor)}`}`;
-      const page = await get(`/v1/buckets/${segment(bucket)}/entries?${query}`);
-      own.entries.push(...page.entries);
+      const limit = bucket === ALL || isPattern(own.text) ? Math.min(EXAMINED_MAX, PAGE_KEYS * 2 ** count) : wanted - own.entries.length;
+      const page = await get(`${searchPath(own.text)}&limit=${limit}${own.cursor && `&cursor=${escaped(own.cursor)}`}`);
+      own.entries.push(...page.entries.filter((entry) => !isTable(entry.bucket) && entry.bucket !== TABLES_BUCKET));
       own.cursor = page.cursor;
     }
-    if (own.cursor === null) own.entries.sort((one, other) => shown(one.key).localeCompare(shown(other.key), "en", { numeric: true }));
+    if (own.cursor === null) own.entries.sort((one, other) => shown(one.redis_name).localeCompare(shown(other.redis_name), "en", { numeric: true }));
     own.error = "";
   } catch (error) {
     own.error = error.message;
@@ -115,19 +134,26 @@ async function continueSearch(own) {
   if (own === search) drawKeys();
 }
 
+function searchPath(text) {
+  if (bucket === ALL) return `/v1/entries?match=${escaped(isPattern(text) ? text : `${text.replaceAll("\\", "\\\\")}*`)}`;
+  return `/v1/buckets/${segment(bucket)}/entries?${isPattern(text) ? "match" : "prefix"}=${escaped(text)}`;
+}
+
 function drawKeys() {
   const { entries, cursor, running, error } = search;
-  byId("keys-title").textContent = bucket === undefined ? "Keys" : shown(bucket);
-  table(byId("keys"), ["key", "type", "size", "expires in"], entries.map(row), running ? "Searching …" : cursor === null ? "No keys found." : "No keys found so far.");
+  byId("keys-title").textContent = bucket === undefined ? "Keys" : bucket === ALL ? "All buckets" : shown(bucket);
+  byId("keys-everywhere").hidden = bucket === ALL || !search.text || entries.length > 0 || cursor !== null;
+  table(byId("keys"), [bucket === ALL ? "Redis name" : "key", "type", "size", "expires in"], entries.map(row), running ? "Searching …" : cursor === null ? "No keys found." : "No keys found so far.");
   byId("keys-more").hidden = cursor === null;
   say(byId("keys-note"), error || (running ? "" : `${counted(entries.length, "key")}${cursor === null ? "" : " so far"}`), Boolean(error));
 }
 
 function row(entry) {
-  const href = linkTo(bucket, entry.key);
+  const href = bucket === ALL ? `${linkTo(ALL, entry.bucket)}/${escaped(entry.key)}` : linkTo(bucket, entry.key);
+  const name = shown(bucket === ALL ? entry.redis_name : entry.key);
   return h(
-    "tr", { "aria-current": same(entry.key, key) && "true" },
-    h("th", { scope: "row", class: "clip mono" }, h("a", { href, id: href, title: shown(entry.key) }, shown(entry.key) || "(empty)")),
+    "tr", { "aria-current": same(entry.bucket, chosen[0]) && same(entry.key, chosen[1]) && "true" },
+    h("th", { scope: "row", class: "clip mono" }, h("a", { href, id: href, title: name }, name || "(empty)")),
     h("td", {}, entry.siblings > 1 ? badge("siblings", `${entry.siblings} siblings`) : badge(entry.type)),
     h("td", {}, size(entry.size_bytes)), h("td", {}, entry.ttl_ms === null ? "–" : duration(entry.ttl_ms / 1000)),
   );
@@ -135,8 +161,8 @@ function row(entry) {
 
 /** Keep the lists true after an edit, without losing the search. */
 function onEdited(editedBucket, editedKey, entry) {
-  const at = same(editedBucket, bucket) ? search.entries.findIndex((one) => same(one.key, editedKey)) : null;
-  const rows = entry.type === "none" ? [] : [{ ...entry, key: editedKey, siblings: entry.siblings.length }];
+  const at = bucket === ALL || same(editedBucket, bucket) ? search.entries.findIndex((one) => same(one.redis_name, entry.redis_name)) : null;
+  const rows = entry.type === "none" ? [] : [{ ...entry, bucket: editedBucket, key: editedKey, siblings: entry.siblings.length }];
   if (at !== null) search.entries.splice(Math.max(0, at), at < 0 ? 0 : 1, ...rows);
   drawKeys();
   if (at === null || at < 0 || !rows.length) loadBuckets();

@@ -1,7 +1,8 @@
-// What buckets declare: shown, and changed.
+// The Buckets view: every bucket with its kind and size, and a form for its properties.
 
 import { get, segment, send } from "./api.js";
-import { byId, confirmed, h, say, show, table } from "./dom.js";
+import { badge, byId, confirmed, duration, h, number, say, show, size, table } from "./dom.js";
+import { TABLES_BUCKET, escaped, isTable, kindOf, linkTo, shown } from "./names.js";
 
 const FIELDS = {
   n: ["Replicas (n)", "number"], r: ["Read quorum (r)", "number"], w: ["Write quorum (w)", "number"],
@@ -10,6 +11,7 @@ const FIELDS = {
   placement: ["Placement", ["spread", "together"]],
 };
 const FURTHER = { regions: ["Regions", "text"] }; // Shown where it is set.
+const PAGES_MAX = 50;
 let loaded = null;
 
 /** The properties as a person sets them. */
@@ -25,13 +27,28 @@ export function setUpBuckets() {
 }
 
 export async function drawBuckets() {
-  const { buckets, defaults } = await get("/v1/buckets?configured=true");
-  table(byId("bucket-list"), ["bucket", ...Object.keys(FIELDS), ""], buckets.map(({ bucket, properties }) => h(
-    "tr", {}, h("th", { scope: "row" }, typeof bucket === "string" ? bucket : `base64 ${bucket.base64}`),
-    Object.keys(FIELDS).map((name) => h("td", {}, String(settings(properties)[name]))),
-    h("td", {}, typeof bucket === "string" ? h("button", { type: "button", class: "quiet", on: { click: () => load(bucket) } }, "Change") : ""),
-  )));
-  byId("bucket-defaults").textContent = `All others: ${Object.entries(settings(defaults)).map(([name, value]) => `${name}=${value}`).join(", ")}.`;
+  const found = new Map();
+  let page = {};
+  for (let count = 0; count < PAGES_MAX && (!count || page.cursor); count += 1) {
+    page = await get(`/v1/buckets${page.cursor ? `?cursor=${page.cursor}` : ""}`);
+    for (const one of page.buckets) found.set(escaped(one.bucket), one);
+  }
+  const buckets = [...found.values()].filter(({ bucket }) => bucket !== TABLES_BUCKET).sort((one, other) => shown(one.bucket).localeCompare(shown(other.bucket), "en"));
+  table(byId("bucket-list"), ["bucket", "kind", "keys", "size", "n / r / w", "TTL", "writes", ""], buckets.map(row), "There are no buckets yet. A bucket exists as soon as you write to it.");
+  const defaults = Object.entries(settings(page.defaults)).map(([name, value]) => `${name}=${value}`).join(", ");
+  byId("bucket-defaults").textContent = `${page.cursor ? "More buckets exist: `quorate bucket list` shows all. " : ""}Sizes are estimates for one copy${page.incomplete ? ", and some replicas did not answer" : ""}. New buckets have ${defaults}.`;
+}
+
+function row(one) {
+  const { bucket, keys = 0, bytes = 0 } = one;
+  const { n, r, w, ttl, durability, strict, read_only: readOnly } = settings(one.properties);
+  const change = () => load(bucket).then(() => byId("bucket-form").scrollIntoView({ block: "nearest" }));
+  return h(
+    "tr", {}, h("th", { scope: "row", class: "text" }, h("a", { href: linkTo(bucket) }, shown(bucket))), h("td", {}, badge(`kind ${kindOf(one)}`, kindOf(one))),
+    h("td", {}, isTable(bucket) ? "–" : number(keys)), h("td", {}, size(bytes)), h("td", {}, `${n} / ${r} / ${w}`), h("td", {}, ttl ? duration(ttl) : "–"),
+    h("td", {}, readOnly ? "read-only" : `${durability === "fsync" ? "synced to disk" : "buffered by the OS"}${strict ? ", strict" : ""}`),
+    h("td", {}, typeof bucket === "string" && !isTable(bucket) && h("button", { type: "button", class: "quiet", on: { click: change } }, "Change")),
+  );
 }
 
 async function load(name = byId("bucket-name").value) {
@@ -66,11 +83,12 @@ async function save() {
     const text = byId(`bucket-field-${name}`)?.value ?? String(value);
     if (text !== String(value)) changes[name] = typeof value === "number" || (name === "w" && text !== "each") ? Number(text) : typeof value === "boolean" ? text === "true" : text;
   }
+  if (!Object.keys(changes).length) return say(byId("bucket-result"), "No change.");
   const dropsSiblings = changes.conflicts && loaded.properties.conflicts === "siblings";
   if (dropsSiblings && !(await confirmed("Drop all siblings?", "Each key of this bucket keeps only its latest value. The others are lost for good.", "Change the bucket"))) return;
   try {
     draw(await send("PUT", `/v1/buckets/${segment(loaded.bucket)}`, changes));
-    say(byId("bucket-result"), Object.keys(changes).length ? "Changed." : "No change.");
+    say(byId("bucket-result"), "Changed.");
     await drawBuckets();
   } catch (error) {
     say(byId("bucket-result"), `Not changed: ${error.message}`, true);

@@ -1,12 +1,15 @@
 // One key: its facts, its editor (`editors.js`), its TTL and its replicas.
 
-import { entryPath, get, send, where } from "./api.js";
+import { accessTo, entryPath, get, send, where } from "./api.js";
 import { badge, byId, clock, confirmed, counted, duration, fact, h, number, say, show, size, table } from "./dom.js";
 import { TYPES, addForm, editorOf, stringForm } from "./editors.js";
+import { groupsOf } from "./groups.js";
 import { escaped, isTable, linkTo, shown } from "./names.js";
 import { showPlace } from "./ring.js";
 
-let current = null; // {bucket, key, after}. Replies for another one are dropped.
+const PAGE_ROWS = 100;
+const REQUESTS_MAX = 100; // For one page of a search.
+let current = null; // {bucket, key, after, text, reverse}. Replies for another one are dropped.
 let onEdited = () => {};
 let busy = false;
 
@@ -16,22 +19,23 @@ export function watchEdits(listener) {
 
 export function closeEntry() {
   current = null;
+  byId("entry").classList.remove("locked");
   show(byId("entry"), h("p", { class: "empty" }, "Choose a key to see and edit it."));
   say(byId("entry-result"), "");
   byId("replicas-card").hidden = true;
 }
 
-export async function openEntry(bucket, key, after = null) {
-  current = { bucket, key, after };
+export async function openEntry(bucket, key, view = {}) {
+  current = { after: null, text: "", reverse: false, ...view, bucket, key };
   say(byId("entry-result"), "");
   if (await load(current) && byId("entry").getBoundingClientRect().top > innerHeight / 2) byId("entry").scrollIntoView();
 }
 
 async function load(own) {
   try {
-    const entry = await get(entryPath(own.bucket, own.key) + (own.after === null ? "" : `&after=${escaped(own.after)}`));
+    const [entry, { locked }] = await Promise.all([readPage(own), accessTo(own.bucket)]);
     if (own === current) {
-      draw(own, entry);
+      draw(own, entry, locked);
       drawReplicas(own);
     }
     return entry;
@@ -42,6 +46,19 @@ async function load(own) {
       say(byId("entry-result"), error.message, true);
     }
     return null;
+  }
+}
+
+/** Read a page of the key. A search repeats its request until the page is full. */
+async function readPage(own) {
+  const members = [];
+  for (let count = 1, { after } = own; ; count += 1) {
+    const query = `&limit=${PAGE_ROWS - members.length}&contains=${escaped(own.text)}&reverse=${own.reverse}${after === null ? "" : `&after=${escaped(after)}`}`;
+    const entry = await get(entryPath(own.bucket, own.key) + query);
+    members.push(...entry.members);
+    ({ after } = entry);
+    if (!own.text || after === null || members.length >= PAGE_ROWS || count >= REQUESTS_MAX || own !== current) return { ...entry, members };
+    byId("entry").querySelector("#member-search-go")?.replaceChildren("Searching …");
   }
 }
 
@@ -70,29 +87,49 @@ async function apply(own, edit) {
   if (own === current) say(byId("entry-result"), edit.action === "delete" ? "Deleted." : "Saved.");
 }
 
-function draw(own, entry) {
+function draw(own, entry, locked) {
   const { bucket, key } = own;
   const exists = entry.type !== "none";
   const edit = (change) => apply(own, change);
   const button = (id, text, click, look = "quiet") => h("button", { type: "button", id, class: look, on: { click } }, text);
+  const view = (change) => openEntry(bucket, key, { ...own, after: null, ...change });
   const remove = async () => (await confirmed("Delete this key?", `${shown(bucket)}: ${shown(key)}`)) && edit({ action: "delete" });
   show(
     byId("entry"),
     h("div", { class: "bar" }, h("h2", { id: "entry-key" }, shown(key) || "(empty)"), h(
-      "div", { class: "row" }, button("entry-reload", "Reload", () => openEntry(bucket, key, own.after)), exists && button("entry-delete", "Delete …", remove, "danger"),
+      "div", { class: "row" }, button("entry-reload", "Reload", () => view({ after: own.after })), exists && button("entry-delete", "Delete …", remove, "danger writes"),
     )),
     exists ? [
       h(
         "dl", { class: "facts" }, fact("Type", badge(entry.type), "entry-type"), fact("Size", size(entry.size_bytes)),
         entry.type !== "string" && fact(TYPES[entry.type].counts, number(entry.count), "entry-count"),
         fact("Expires", entry.ttl_ms === null ? "never" : `in ${duration(entry.ttl_ms / 1000)}`, "entry-ttl"),
+        fact("Redis name", h("span", { class: "mono" }, shown(entry.redis_name)), "entry-name"),
       ),
+      locked && h("p", { class: "note", id: "entry-locked" }, locked),
+      TYPES[entry.type]?.searchable && searchForm(own, entry.type, view),
       editorOf(entry, edit, (own.after !== null || entry.after !== null) && h(
-        "div", { class: "row" }, own.after !== null && button("page-first", "First page", () => openEntry(bucket, key)),
-        entry.after !== null && button("page-next", "Next page", () => openEntry(bucket, key, entry.after)),
+        "div", { class: "row" }, own.after !== null && button("page-first", "First page", () => view({})),
+        entry.after !== null && button("page-next", own.text ? "Search further" : "Next page", () => view({ after: entry.after })),
       )),
+      entry.type === "stream" && groupsOf(entry.redis_name),
       ttlForm(entry, edit),
     ] : h("p", { class: "empty" }, "This key holds no value."),
+  );
+  byId("entry").classList.toggle("locked", Boolean(locked));
+  for (const area of byId("entry").querySelectorAll("textarea")) area.readOnly = Boolean(locked);
+}
+
+function searchForm(own, type, view) {
+  const text = h("input", { id: "member-search", type: "search", value: own.text, placeholder: `Search the ${TYPES[type].counts.toLowerCase()}`, "aria-label": "Text to search for", autocomplete: "off", spellcheck: "false" });
+  const submit = (event) => {
+    event.preventDefault();
+    view({ text: text.value });
+  };
+  const orders = TYPES[type].orders?.map((label, at) => h("button", { type: "button", id: `order-${at}`, "aria-pressed": String(own.reverse === Boolean(at)), on: { click: () => view({ reverse: Boolean(at) }) } }, label));
+  return h(
+    "form", { class: "row", role: "search", on: { submit } }, h("label", { class: "grow" }, text), h("button", { id: "member-search-go", class: "quiet" }, "Search"),
+    orders && h("div", { class: "segments", role: "group", "aria-label": "Order" }, orders),
   );
 }
 
@@ -103,7 +140,7 @@ function ttlForm(entry, edit) {
     edit({ action: "expire", ttl: Number(seconds.value) });
   };
   return h(
-    "form", { class: "row ttl", on: { submit } }, h("label", {}, "TTL in seconds", seconds), h("button", { id: "ttl-set", class: "quiet" }, "Set TTL"),
+    "form", { class: "row part writes", on: { submit } }, h("label", {}, "TTL in seconds", seconds), h("button", { id: "ttl-set", class: "quiet" }, "Set TTL"),
     entry.ttl_ms !== null && h("button", { type: "button", id: "ttl-remove", class: "quiet", on: { click: () => edit({ action: "expire", ttl: 0 }) } }, "Never expire"),
   );
 }
@@ -112,10 +149,11 @@ export function newEntry(inBucket) {
   closeEntry();
   const bucket = h("input", { id: "new-bucket", value: shown(inBucket), spellcheck: "false" });
   const key = h("input", { id: "new-key", spellcheck: "false", autocomplete: "off" });
-  const type = h("select", { id: "new-type" }, ["string", ...Object.keys(TYPES)].map((name) => h("option", {}, name)));
+  const type = h("select", { id: "new-type" }, ["string", ...Object.keys(TYPES)].map((name) => h("option", { value: name }, name)));
+  const chosenBucket = () => (bucket.value === shown(inBucket) ? inBucket : bucket.value);
   const form = h("div");
   const create = async (edit) => {
-    const names = [bucket.value === shown(inBucket) ? inBucket : bucket.value, key.value];
+    const names = [chosenBucket(), key.value];
     if (!bucket.value || !key.value) return say(byId("entry-result"), "Enter a bucket and a key.", true);
     if (isTable(names[0])) return say(byId("entry-result"), "This name is for a table. Choose the table, and add an item there.", true);
     if (!(await post(...names, edit))) return undefined;
@@ -124,8 +162,24 @@ export function newEntry(inBucket) {
   };
   const drawForm = () => show(form, type.value === "string" ? stringForm({ value: "", content_type: "text/plain" }, null, create) : addForm(type.value, create, false));
   type.addEventListener("change", drawForm);
+  const offerTypes = async () => {
+    const { properties, locked } = bucket.value ? await accessTo(chosenBucket()).catch(() => ({})) : {};
+    if (!form.isConnected) return;
+    for (const option of type.options) {
+      option.disabled = Boolean(TYPES[option.value]?.appends && properties && properties.conflicts !== "none");
+      option.textContent = option.disabled ? `${option.value} (needs conflicts=none)` : option.value;
+    }
+    if (type.selectedOptions[0].disabled) {
+      type.value = "string";
+      drawForm();
+    }
+    byId("entry").classList.toggle("locked", Boolean(locked));
+    say(byId("entry-result"), locked ?? "", true);
+  };
+  bucket.addEventListener("change", offerTypes);
   drawForm();
   show(byId("entry"), h("h3", {}, "New key"), h("div", { class: "row" }, h("label", { class: "grow" }, "Bucket", bucket), h("label", { class: "grow" }, "Key", key), h("label", {}, "Type", type)), form);
+  offerTypes();
   (inBucket ? key : bucket).focus();
 }
 

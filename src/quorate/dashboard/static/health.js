@@ -12,11 +12,15 @@ const names = (members) => members.map((member) => member.name).join(", ");
 /** When the last good backup began, in Unix seconds, or 0 if none is recorded. */
 export const lastBackupS = ({ members }) => Math.max(...members.map((member) => member.report.last_backup_s ?? 0));
 
-/** `{level, title, text, findings}` from /v1/cluster, /v1/cluster/transfers and /v1/buckets. */
-export function judge(cluster, transfers, { defaults, buckets }) {
+/** `{level, title, text, findings}` from /v1/cluster, /v1/cluster/transfers and /v1/buckets. `isLocal` is true under `quorate up`. */
+export function judge(cluster, transfers, { defaults, buckets }, isLocal) {
   const { members } = cluster;
   const down = members.filter((member) => member.report.state !== "up");
-  const findings = [...ofNodes(cluster, down), ...ofCluster(cluster, transfers)];
+  // One host is the purpose of `quorate up`, so there it is a note and no warning.
+  const isTrial = isLocal && new Set(members.map((member) => member.host)).size === 1;
+  const warnings = (cluster.warnings ?? []).filter(({ refused }) => refused || !isTrial);
+  const findings = [...ofNodes(cluster, down), ...ofCluster({ ...cluster, warnings }, transfers)];
+  if (isTrial) findings.push({ level: "info", text: "This cluster runs on one host.", advice: "That suits development. In production, use three hosts, so that data survives the loss of one." });
   const all = [{ bucket: null, properties: defaults }, ...buckets];
   // Replicas are on different hosts where there are enough, so the workers of one host count once.
   const hosts = (some) => new Set(some.map((member) => member.host || member.name)).size;
@@ -31,6 +35,7 @@ export function judge(cluster, transfers, { defaults, buckets }) {
   if (down.length) return { level: "warning", title: `Your data is available, but ${state}`, text: "Reads and writes continue. Some keys have fewer copies than usual until all nodes are back.", findings };
   if (findings.some((one) => one.level === "warning")) return { level: "warning", title: "All nodes are up, but something needs attention", text: "", findings };
   const text = `${members.length === 1 ? "The node is" : `All ${members.length} nodes are`} up. By default each key has ${counted(defaults.n, "replica")}, and a write waits for ${defaults.w}.`;
+  if (isTrial) return { level: "good", title: "The cluster is healthy", text, findings };
   if (defaults.n === 1) return { level: "warning", title: "Your data has only one copy", text: `${text} Add nodes, or back up regularly.`, findings };
   return { level: "good", title: "Your data is safe", text: findings.length ? text : `${text} There is nothing to do.`, findings };
 }
@@ -61,7 +66,7 @@ function ofCluster(cluster, transfers) {
   const add = (level, text, advice = "") => found.push({ level, text, advice });
   const reports = cluster.members.map((member) => member.report);
   if (cluster.awaited) add("warning", `${cluster.awaited.members.join(", ")} has been away for long.`, `If it will not come back, ${cluster.awaited.remedy}`);
-  for (const { bucket, text, remedy, refused } of cluster.warnings ?? []) {
+  for (const { bucket, text, remedy, refused } of cluster.warnings) {
     const what = refused ? "Reads and writes are refused in" : "Losing one host can lose acknowledged writes of";
     add(refused ? "error" : "warning", `${what} ${bucket ?? "buckets with the defaults"}: ${text}.`, remedy);
   }
@@ -84,15 +89,16 @@ function ofCluster(cluster, transfers) {
 }
 
 function draw(summary) {
-  if (drawn === JSON.stringify(summary)) return;
+  if (drawn === JSON.stringify(summary)) return summary;
   drawn = JSON.stringify(summary);
   byId("health").dataset.level = summary.level;
   for (const [id, text] of [["health-title", summary.title], ["health-text", summary.text]]) {
     if (byId(id).textContent !== text) byId(id).textContent = text; // A screen reader would repeat it.
   }
   show(byId("health-findings"), summary.findings.map(({ level, text, advice }) => h("li", { class: "state", data: { level } }, prose(text), " ", h("span", { class: "advice" }, prose(advice)))));
+  return summary;
 }
 
-export const drawHealth = (cluster, transfers, buckets) => draw(judge(cluster, transfers, buckets));
+export const drawHealth = (...facts) => draw(judge(...facts));
 
 export const drawUnknownHealth = (title, text) => draw({ level: "unknown", title, text, findings: [] });

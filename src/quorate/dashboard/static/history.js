@@ -89,16 +89,23 @@ function drawTiles({ members }) {
     fact("Puts per second", number(at(last, total("puts_per_s")))),
     fact("Get p99", milliseconds(at(last, worst("get_p99_ms")))),
     fact("Put p99", milliseconds(at(last, worst("put_p99_ms")))),
-    fact("On disk, all copies", size(sum(members.map((member) => member.report.data_bytes ?? 0)))),
+    fact("Data files, all copies", size(sum(members.map((member) => member.report.data_bytes ?? 0)))),
   );
 }
 
+/** Nodes that log the same line at about the same time share a row. */
 function drawEvents() {
-  const rows = [...events.values()].map(({ unix_ms: time, level, node, text }) => h(
+  const rows = [];
+  for (const event of events.values()) {
+    const row = rows.findLast((one) => one.text === event.text && one.unix_ms - event.unix_ms < STEP_MS && !one.nodes.includes(event.node));
+    if (row) row.nodes.push(event.node);
+    else rows.push({ ...event, nodes: [event.node] });
+  }
+  table(byId("events"), ["time", "level", "nodes", "event"], rows.map(({ unix_ms: time, level, nodes, text }) => h(
     "tr", { data: { level: level === "critical" ? "error" : level } },
-    h("td", { class: "note" }, clock(time)), h("td", { class: "state" }, level), h("th", { scope: "row" }, node), h("td", { class: "text wide" }, text),
-  ));
-  table(byId("events"), ["time", "level", "node", "event"], rows, "The nodes have logged nothing.");
+    h("td", { class: "note" }, clock(time)), h("td", { class: "state" }, level),
+    h("th", { scope: "row", title: nodes.sort().join(", ") }, nodes.length > 3 ? counted(nodes.length, "node") : nodes.join(", ")), h("td", { class: "text wide" }, prose(text.replace(/\[Errno \d+\] /, ""))),
+  )), "The nodes have logged nothing.");
 }
 
 function drawBackups(nodes, lastS) {

@@ -93,7 +93,7 @@ function attributeRow(at, name, value, isKey, isNew) {
   const { area, read, binary } = field(type in EXAMPLES ? JSON.stringify(content) : content, { id: `attribute-value-${at}`, rows: 1, readonly: isKey && !isNew, "aria-label": `Value of ${shown(name)}` });
   const initial = area.value;
   typeField.addEventListener("change", () => { area.placeholder = EXAMPLES[typeField.value] ?? ""; });
-  const remove = h("button", { type: "button", class: "danger", id: `attribute-remove-${at}`, "aria-label": `Remove ${shown(name)}`, on: { click: () => element.remove() } }, "Remove");
+  const remove = h("button", { type: "button", class: "danger writes", id: `attribute-remove-${at}`, "aria-label": `Remove ${shown(name)}`, on: { click: () => element.remove() } }, "Remove");
   const element = h("li", {}, nameField, typeField, h("div", {}, area, binary && h("span", { class: "note" }, "base64")), isKey ? h("span", { class: "note" }, "key") : remove);
   const edited = () => {
     const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytesOf(read()));

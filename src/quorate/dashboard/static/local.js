@@ -6,15 +6,21 @@ import { byId, h, say, show } from "./dom.js";
 const ACTIONS = {
   running: ["pause", "kill", "cut"], paused: ["resume", "kill"], cut: ["heal", "kill"], ended: ["start"], starting: ["kill"],
 };
-let offered = true;
+const STOPS = ["pause", "kill"];
+let offered = null;
+let own = "";
 let drawn = "";
 
-/** Ask which nodes run here, and draw them. A node without a supervisor knows of none, and is not asked again. */
-export async function drawLocal() {
-  if (!offered) return;
-  const { nodes } = await get("/v1/local");
-  offered = nodes.length > 0;
-  draw(nodes);
+/** Resolves to true if `quorate up` runs this cluster. */
+export async function isLocal() {
+  offered ??= await get("/v1/local").then(({ nodes }) => nodes.length > 0, () => null);
+  return Boolean(offered);
+}
+
+/** `serving` names the node that serves this page. It cannot be stopped here, because the page could not start it again. */
+export async function drawLocal(serving) {
+  own = serving;
+  if (offered) draw((await get("/v1/local")).nodes);
 }
 
 function draw(nodes) {
@@ -25,7 +31,8 @@ function draw(nodes) {
   show(byId("local"), nodes.map(({ name, state }) => h(
     "li", { id: `local-${name}`, data: { state } },
     h("span", { class: "name" }, name), h("span", { class: "state" }, state),
-    (ACTIONS[state] || []).map((action) => h(
+    name === own && h("span", { class: "note" }, "serves this page"),
+    (ACTIONS[state] || []).filter((action) => name !== own || !STOPS.includes(action)).map((action) => h(
       "button", { type: "button", id: `local-${name}-${action}`, class: action === "kill" ? "danger" : "quiet", data: { action }, "aria-label": `${action} ${name}`, on: { click: () => act(name, action) } }, action,
     )),
   )));

@@ -5,6 +5,10 @@ import { byId, duration, h, number, prose, say, show, size, table } from "./dom.
 import { regionCell, several } from "./regions.js";
 
 const PATH = "/v1/cluster/";
+const STAGES = {
+  connect: "New members are connecting.", "read old": "Data is being copied to the new replicas.",
+  "read new": "The data is copied, and reads are moving to the new replicas.",
+};
 let confirmed = null;
 let drawn = "";
 
@@ -30,9 +34,9 @@ async function commit(kind, change, id, result) {
   byId("plan").close();
   try {
     await send("POST", PATH + kind, { ...change, commit: id });
-    say(result, `${kind}: begun.`);
+    say(result, kind === "abort" ? "The change is being taken back." : "The change has begun.");
   } catch (error) {
-    say(result, `${kind}: ${error.message}`, true);
+    say(result, `Not started: ${error.message}`, true);
   }
 }
 
@@ -52,11 +56,14 @@ function describe(kind, change, plan) {
 }
 
 /** Draw members and candidates, unless nothing has changed: what somebody has typed or focused stays. */
-export function drawMembers({ members, candidates }, partitions) {
-  const now = JSON.stringify([members.map((member) => [member.name, member.state, member.side, member.weight, member.owns, member.reason]), candidates.map((candidate) => candidate.name)]);
+export function drawMembers({ members, candidates }, partitions, plan, { defaults, buckets }) {
+  const n = Math.max(defaults.n, ...buckets.map(({ properties }) => properties.n));
+  const now = JSON.stringify([plan, n, members.map((member) => [member.name, member.state, member.side, member.weight, member.owns, member.reason]), candidates.map((candidate) => candidate.name)]);
   if (now === drawn) return;
   drawn = now;
   const regions = several([...members, ...candidates]);
+  const needed = members.some((member) => !canLeave(member, members, n));
+  byId("membership-note").textContent = plan ? "Members can change again when the change in progress has ended." : needed ? `n=${n} needs these nodes and hosts. Add a node before you remove one.` : "";
   const columns = ["node", "state", "why", ...(regions ? ["region"] : []), "host", "zone", "weight", "owns", "actions"];
   table(byId("members"), columns, members.map((member) => h(
     "tr", { id: `member-${member.name}`, data: { state: member.state } },
@@ -64,22 +71,30 @@ export function drawMembers({ members, candidates }, partitions) {
     h("td", { class: "state" }, member.side === "stays" ? member.state : `${member.state}, ${member.side}`),
     h("td", { class: "text" }, member.reason || "–"), regionCell(member, regions), h("td", {}, member.host || "–"), h("td", {}, member.zone || "–"),
     h("td", {}, member.weight), h("td", {}, `${((100 * member.owns) / partitions).toFixed(1)} %`),
-    h("td", {}, actions(member, candidates)),
+    h("td", {}, !plan && actions(member, candidates, canLeave(member, members, n))),
   )));
-  const waiting = [...new Set(candidates.map((candidate) => candidate.region).filter(Boolean))];
+  const waiting = [...new Set(candidates.map((candidate) => candidate.region).filter((region) => region && !plan))];
   show(byId("candidates"), candidates.length ? [...candidates.map((candidate) => h(
     "li", {}, h("span", { class: "name" }, candidate.name), `${candidate.region || ""} ${candidate.host || ""} ${candidate.client_address || ""}`,
-    button("Join …", `join-${candidate.name}`, () => propose("join", { node: candidate.name })),
+    !plan && button("Join …", `join-${candidate.name}`, () => propose("join", { node: candidate.name })),
   )), ...waiting.map((region) => h("li", {}, button(`Join all in ${region} …`, `join-region-${region}`, () => propose("join", { region }))))] : h("li", { class: "note" }, prose("No node is waiting to join. Start one with `quorate start --name NAME --data DIR --cluster FILE --join HOST:PEERPORT`.")));
 }
 
 const button = (text, id, click) => h("button", { type: "button", class: "quiet", id, on: { click } }, text);
 
-function actions(member, candidates) {
+/** False if the member's region would have too few nodes or hosts for `n` replicas. A region's only member takes the region with it. */
+function canLeave(member, members, n) {
+  const before = members.filter((one) => one.region === member.region);
+  const after = before.filter((one) => one !== member);
+  const hosts = (some) => Math.min(n, new Set(some.map((one) => one.host)).size);
+  return after.length ? after.length >= n && hosts(after) === hosts(before) : members.length > 1;
+}
+
+function actions(member, candidates, mayLeave) {
   const stopped = member.state === "down" ? { stopped: true } : {};
   const weight = h("input", { type: "number", min: 1, max: 1000, value: member.weight, id: `weight-of-${member.name}`, "aria-label": `Weight of ${member.name}` });
   const row = [
-    button("Leave …", `leave-${member.name}`, () => propose("leave", { node: member.name, ...stopped })),
+    mayLeave && button("Leave …", `leave-${member.name}`, () => propose("leave", { node: member.name, ...stopped })),
     weight, button("Set weight …", `weigh-${member.name}`, () => propose("weight", { node: member.name, weight: Number(weight.value) })),
   ];
   if (candidates.length) {
@@ -94,17 +109,17 @@ export function drawTransfer(transfers) {
     show(byId("transfer"), h("p", { class: "note" }, "None."));
     return;
   }
-  const who = [["joins", transfers.joining], ["leaves", transfers.leaving]].filter(([, names]) => names.length).map(([verb, names]) => `${names.join(", ")} ${verb}`);
+  const who = [["joins", transfers.joining], ["leaves", transfers.leaving]].filter(([, names]) => names?.length).map(([verb, names]) => `${names.join(", ")} ${verb}`);
   show(
     byId("transfer"),
-    h("p", {}, `Plan ${transfers.plan}, ${transfers.stage}: ${who.join("; ") || "weights, hosts or zones change"}.`),
-    h("ul", { class: "bars" }, transfers.members.filter((member) => member.partitions).map((member) => {
+    h("p", {}, `${who.join("; ") || (transfers.buckets?.length ? "The replicas or quorums of buckets change" : "Weights, hosts or zones change")}. ${STAGES[transfers.stage]}`),
+    h("ul", { class: "bars" }, (transfers.members ?? []).filter((member) => member.partitions).map((member) => {
       const done = member.partitions - member.partitions_left;
       const text = `${done} of ${member.partitions} partitions, ${size(member.received_bytes)}, ${duration(member.seconds_left)} left`;
       return h("li", {}, h("span", {}, member.name), h("progress", { max: member.partitions, value: done, "aria-label": `${member.name}: ${text}` }), h("span", {}, text));
     })),
-    h("ul", { class: "note" }, [...(transfers.blocked || []), ...transfers.waiting].map((text) => h("li", {}, text))),
-    button("Abort …", "abort", () => propose("abort", {})),
+    h("ul", { class: "note" }, [...(transfers.blocked || []), ...(transfers.waiting || [])].map((text) => h("li", {}, text))),
+    transfers.stage !== "read new" && button("Abort …", "abort", () => propose("abort", {})),
   );
 }
 

@@ -30,11 +30,17 @@ export const same = (one, other) => one !== undefined && other !== undefined && 
 /** The address of a bucket, or of one of its keys, in the browser. */
 export const linkTo = (bucket, key) => `#data/${escaped(bucket)}${key === undefined ? "" : `/${escaped(key)}`}`;
 
+/** Stands for all buckets in the browser. No bucket's name has a colon. */
+export const ALL = ":";
+
 /** The items of a DynamoDB table are the keys of such a bucket. */
 export const TABLE_PREFIX = "dynamodb.";
 export const isTable = (bucket) => typeof bucket === "string" && bucket.startsWith(TABLE_PREFIX);
 /** This bucket holds the tokens of transactions on tables. */
 export const TABLES_BUCKET = "dynamodb";
+
+/** The kind of a bucket from /v1/buckets, in words. */
+export const kindOf = ({ bucket, properties }) => (isTable(bucket) || bucket === TABLES_BUCKET ? "table" : { siblings: "siblings", lww: "last write wins", none: "no conflicts" }[properties.conflicts]);
 
 /** The key of the item that a key in a table's bucket stands for, or else its purpose (see `data/tables/table.py`). */
 export function itemKeyOf(key) {

@@ -1,9 +1,9 @@
 // A DynamoDB table: its schema, and its items in columns. `item.js` edits one of them.
 
-import { dynamodb } from "./api.js";
+import { accessTo, dynamodb } from "./api.js";
 import { byId, counted, fact, h, say, show, table } from "./dom.js";
 import { editItem, plain } from "./item.js";
-import { shown } from "./names.js";
+import { TABLE_PREFIX, shown } from "./names.js";
 
 const PAGE_ITEMS = 50;
 const FILTERED_ITEMS = 500; // Read by each further request, if a filter leaves the page short.
@@ -43,7 +43,9 @@ export async function openTable(name) {
   byId("items-more").hidden = true;
   try {
     const [{ Table }, { TimeToLiveDescription }] = await Promise.all(["DescribeTable", "DescribeTimeToLive"].map((operation) => dynamodb(operation, { TableName: name })));
+    const { locked } = await accessTo(TABLE_PREFIX + name);
     if (name !== opened) return;
+    for (const id of ["table-view", "item"]) byId(id).classList.toggle("locked", Boolean(locked));
     current = Table;
     drawSchema(TimeToLiveDescription.AttributeName);
     byId("statement").value = `SELECT * FROM ${quoted(name)}`;

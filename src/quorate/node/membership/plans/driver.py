@@ -41,6 +41,12 @@ from quorate.node.membership.plans.succession import advanced, taken_back
 
 log = logging.getLogger(__name__)
 
+_COMPLETED: Final = {
+    Stage.CONNECT: "all members are connected, and copying begins",
+    Stage.READ_OLD: "the data is copied, and reads move to the new replicas",
+    Stage.READ_NEW: "the change is complete",
+}
+"""The log's text for the end of each stage."""
 LOOK_INTERVAL_MS: Final = 500.0
 LOOK_SOON_MS: Final = 1.0
 """The delay between a member's progress report and the next check of the plan. It lets several reports share a
@@ -288,7 +294,7 @@ class PlanDriver:
         def done(failure: Failure | None) -> None:
             self._rest()
             if failure is None:
-                log.info("plan %s: stage %s is complete", plan, stage.name)
+                log.info("plan %s: %s", plan, _COMPLETED[stage])
 
         self._decisions.decide(advance, done)
 

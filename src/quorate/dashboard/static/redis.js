@@ -1,0 +1,57 @@
+// Redis commands over HTTP: splitting a typed line, sending commands, and parsing their replies.
+
+import { send } from "./api.js";
+import { bytesOf, nameOf } from "./names.js";
+
+const ESCAPES = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
+
+/** The arguments in a line, quoted as in redis-cli. Throws if a quote is not closed. */
+export function split(line) {
+  const word = /\s*(?:"((?:[^"\\]|\\.)*)"|'((?:\\'|[^'])*)'|([^\s"']\S*))(?=\s|$)/y;
+  const found = [];
+  while (line.slice(word.lastIndex).trim()) {
+    const [, double, single, plain] = word.exec(line) ?? [];
+    if (double !== undefined) found.push(unquoted(double));
+    else if ((single ?? plain) !== undefined) found.push(plain ?? single.replaceAll("\\'", "'"));
+    else throw new Error("A quote is not closed, or no space follows it.");
+  }
+  return found;
+}
+
+function unquoted(text) {
+  const bytes = (piece) => (/^\\x../.test(piece) ? [parseInt(piece.slice(2), 16)] : [...bytesOf(piece.startsWith("\\") ? ESCAPES[piece.slice(1)] ?? piece.slice(1) : piece)]);
+  return nameOf(Uint8Array.from((text.match(/\\x[0-9a-fA-F]{2}|\\.|[^\\]+/gu) ?? []).flatMap(bytes)));
+}
+
+/** Run commands on one connection: `{replies, truncated}`. A reply is a name (see names.js), null, an array, `{status}`, `{error}` or `{integer}`. */
+export async function run(...commands) {
+  const { resp, truncated } = await send("POST", "/v1/commands", { commands });
+  const bytes = bytesOf(resp);
+  let at = 0;
+  const read = () => {
+    const end = bytes.indexOf(13, at) < 0 ? bytes.length : bytes.indexOf(13, at);
+    const [kind, text] = [String.fromCharCode(bytes[at]), new TextDecoder().decode(bytes.subarray(at + 1, end))];
+    at = end + 2;
+    if (kind !== "$" && kind !== "*") return { [{ "-": "error", ":": "integer" }[kind] ?? "status"]: text };
+    if (text === "-1") return null;
+    if (kind === "*") return several(Number(text));
+    at += Number(text) + 2;
+    return nameOf(bytes.subarray(end + 2, at - 2));
+  };
+  const several = (count) => {
+    const found = [];
+    while (found.length < count && at < bytes.length) found.push(read());
+    return found;
+  };
+  return { replies: several(commands.length), truncated };
+}
+
+/** The reply to one command. Throws if it is an error. */
+export async function call(...command) {
+  const { replies: [reply], truncated } = await run(command);
+  if (truncated || reply?.error) throw new Error(reply?.error ?? "The reply is too long to show.");
+  return reply;
+}
+
+/** An object from a reply that alternates names and values. Integers become numbers. */
+export const fieldsOf = (reply) => Object.fromEntries(reply.flatMap((name, at) => (at % 2 ? [] : [[name, reply[at + 1]?.integer ? Number(reply[at + 1].integer) : reply[at + 1]]])));
