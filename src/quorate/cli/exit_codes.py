@@ -45,7 +45,6 @@ class Ended(QuorateError):
 
 
 def exit_code(error: QuorateError) -> int:
-    """The exit code for `error`."""
     if isinstance(error, Ended):
         return error.code
     for kind, code in (

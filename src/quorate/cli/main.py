@@ -179,7 +179,6 @@ def run(arguments: list[str]) -> int:
 
 
 def report(error: QuorateError, as_json: bool) -> None:
-    """Print the error on stderr."""
     text = without_passwords(str(error))
     if as_json:
         kind = type(error).__name__

@@ -28,7 +28,6 @@ class Codec(Protocol):
 
     def encode(self, value: Any) -> tuple[bytes, str]:
         """Return the bytes and the content type with which `value` is stored."""
-        ...
 
     def decode(self, data: bytes, content_type: str) -> Any: ...
 

@@ -4,7 +4,6 @@
     format_1   records, rings and stores of the first release
     elements   the expiry of collections and counters of the second release
     rings      the migration of a ring from a lower level to `FEATURE_LEVEL_MIN`
-    backups    what a backup of a lower level shows about transactions
     startup    the migration of a data directory, when a node starts on it
 
 Read `startup.upgrading` first. Invariant: a conversion depends only on its input, so replicas that convert on their own

@@ -16,3 +16,9 @@ FORMAT_1_LEVEL: Final = 2
 """The level that a ring gets when it is converted from data format 1. It is then migrated like any other."""
 UNTRACED_LEVEL: Final = 2
 """The only level at which transactions left no traces (`node.transactions.traces`)."""
+
+
+def may_lack_traces(level_before: int, level_after: int) -> bool:
+    """True if a backup may hold transactions that left no traces, given the cluster's levels before and after it was
+    made."""
+    return level_before <= UNTRACED_LEVEL <= level_after

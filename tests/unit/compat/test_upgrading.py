@@ -28,7 +28,7 @@ from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.cli.nodes.worker_host import run_host
 from quorate.compat.format_1 import store as old_store
 from quorate.compat.startup import upgrading
-from quorate.compat.startup.old_peers import levels_at
+from quorate.compat.startup.upgrading import levels_at
 from quorate.dynamo.gossip.gossiper import GENERATION_KEY
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.ring.buckets import BucketTable

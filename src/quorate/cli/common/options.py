@@ -25,8 +25,7 @@ _UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 _TERM: Final = r"([0-9]{1,12}(?:\.[0-9]{1,6})?)([smhdw])"
 
 
-def json_option(function: F) -> F:
-    return click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")(function)
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")
 
 
 def cluster_password_option(function: F) -> F:
@@ -51,12 +50,11 @@ def cluster_password_option(function: F) -> F:
     )(function)
 
 
-def timeout_option(function: F) -> F:
-    return click.option(
-        "--timeout-ms",
-        type=click.IntRange(1, REQUEST_TIMEOUT_MAX_MS),
-        help="Time limit of the request.",
-    )(function)
+timeout_option = click.option(
+    "--timeout-ms",
+    type=click.IntRange(1, REQUEST_TIMEOUT_MAX_MS),
+    help="Time limit of the request.",
+)
 
 
 def bucket_bytes(text: str) -> bytes:
@@ -138,12 +136,12 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # Older versions of 
             self.fail(f"{error.message} Give seconds, or a duration such as 90s, 15m, 1h30m or 7d.", param, ctx)
 
 
-def yes_option(function: F) -> F:
-    return click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")(function)
+yes_option = click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 
 
-def even_if_running_option(function: F) -> F:
-    return click.option("--even-if-running", is_flag=True, help="Continue even if the node still answers.")(function)
+even_if_running_option = click.option(
+    "--even-if-running", is_flag=True, help="Continue even if the node still answers."
+)
 
 
 def remedy_options(function: F) -> F:

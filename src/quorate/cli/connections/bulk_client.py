@@ -60,7 +60,6 @@ class ClusterAccess:
 
     @property
     def cluster_id(self) -> str:
-        """The id of the connected cluster."""
         return self.calls.cluster_id
 
     def bucket(self, name: bytes) -> Bucket:
@@ -79,7 +78,6 @@ def _command(verb: bytes, bucket: bytes, key: bytes, expects: type, *arguments: 
 
 
 def _extended(command: Command, *arguments: bytes) -> Command:
-    """Return a copy of `command` with `arguments` appended."""
     count, rest = command.head[1:].split(b"\r\n", 1)
     added = encode(*arguments).split(b"\r\n", 1)[1]
     command.head = b"*%d\r\n%b%b" % (int(count) + len(arguments), rest, added)
@@ -167,11 +165,9 @@ class BucketSink:
             raise CallerError(_TOO_FEW)
 
     async def ttl_ms(self) -> int:
-        """Return the bucket's `ttl` in milliseconds, or 0 if it has none."""
         return 1000 * int((await Bucket(self._calls, self._bucket, None).properties())["ttl"])
 
     async def exists(self, key: bytes) -> bool:
-        """True if `key` holds a value."""
         if self._staged:
             return bool(await self.values(key))
         return bool(await self._calls.execute(_command(b"EXISTS", self._bucket, key, int), self._bucket, None))

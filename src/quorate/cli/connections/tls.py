@@ -7,20 +7,18 @@ those on other threads. So they are stored here, and commands do not pass them o
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from quorate.base.errors import CallerError, Unavailable
-from quorate.cli.common.options import LocalPath
+from quorate.cli.common.options import F, LocalPath
 
 if TYPE_CHECKING:
     from ssl import SSLContext  # Importing `ssl` would double the time of `quorate get`.
 
-F = TypeVar("F", bound=Callable[..., Any])
 _options: dict[str, Any] = {}
 
 

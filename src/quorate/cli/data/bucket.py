@@ -43,8 +43,6 @@ defaults_option = click.option("--defaults", is_flag=True, help="Use the cluster
 
 
 class _BucketGroup(click.Group):
-    """Explains that there is no `bucket create`."""
-
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in ("create", "add", "new"):
             ctx.fail(

@@ -209,7 +209,6 @@ async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> Non
 
 @contextlib.contextmanager
 def _reporting(journal: Journal) -> Iterator[None]:
-    """Report the progress if the import is interrupted."""
     try:
         yield
     except (Unavailable, CallerError) as error:

@@ -56,8 +56,6 @@ async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]
 
 
 class Source(Protocol):
-    """The bucket that an export reads."""
-
     async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]: ...
 
     async def get(self, key: str) -> list[Value]: ...

@@ -59,8 +59,6 @@ class _InDoubt(Exception):
 
 
 class Sink(Protocol):
-    """The bucket that an import writes to."""
-
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         """Store `value`, and return the new context. It replaces what `context` covers, or everything if that is None.
 
@@ -68,15 +66,12 @@ class Sink(Protocol):
         later part of a collection is added to the key, and has the first part's context or an empty one. Raises
         `QuorateError`.
         """
-        ...
 
     async def ttl_ms(self) -> int:
         """Return the bucket's `ttl` in milliseconds, or 0 if it has none. Raises `QuorateError`."""
-        ...
 
     async def exists(self, key: bytes) -> bool:
         """True if `key` holds a value. Raises `QuorateError`."""
-        ...
 
 
 class Importer:

@@ -21,20 +21,20 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial, wraps
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar, cast
+from typing import Any, BinaryIO, cast
 
 import click
 import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.saved_text import encoding_of
+from quorate.cli.common.options import F
 from quorate.cli.import_export import dynamodb_export
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, EXPORT_ROW_BYTES_MAX, ROW_BYTES_MAX, is_csv
 from quorate.server.directory.json_files import reason
 
 STDIN = Path("-")
-F = TypeVar("F", bound=Callable[..., Any])
 _CHUNK_BYTES = 1024 * 1024
 _CHARACTERS_JUDGED = 1_000
 _ARCHIVES: dict[bytes, tuple[str, Callable[[BinaryIO], Any]]] = {

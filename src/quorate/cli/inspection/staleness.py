@@ -71,7 +71,6 @@ def _cut(share: float) -> str:
 
 
 def print_staleness(document: dict[str, Any]) -> None:
-    """Print a KV.STALENESS document as a table."""
     measured = document["measured"]
     click.echo(
         f"{document['seen_by']} has timed {measured['writes']} writes and {measured['reads']} reads of others "

@@ -13,13 +13,14 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import msgspec
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.cli.common.options import (
+    F,
     check_answerable,
     confirm,
     even_if_running_option,
@@ -40,11 +41,8 @@ PLANS_MAX = 20
 CHANGE_SEEN_WITHIN_S = 3.0
 FLOWS_SHOWN_MAX = 20
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 
 def _change_options(function: F) -> F:
-    """Add the options that all membership changes share, such as --plan-only and --yes."""
     function = yes_option(node_options(function))
     return click.option("--plan-only", is_flag=True, help="Show the plan without starting it.")(function)
 
@@ -59,8 +57,7 @@ def _stopped_options(function: F) -> F:
     )(function)
 
 
-def _region_option(function: F) -> F:
-    return click.option("--region", help="Instead of NODE: all nodes in this region.")(function)
+_region_option = click.option("--region", help="Instead of NODE: all nodes in this region.")
 
 
 def _whom(name: str | None, region: str | None) -> dict[str, str]:
@@ -214,7 +211,6 @@ def _removal(
 
 
 def _wait_for_others(link: ClusterLink) -> None:
-    """Wait until no change is in progress."""
     while (document := link.question("KV.TRANSFERS"))["plan"] is not None:
         click.echo(f"{plan_text(document)}; waiting for its end", err=True)
         watch_plan(link, document)

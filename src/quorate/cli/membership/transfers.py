@@ -92,7 +92,6 @@ def _warn(document: dict[str, Any], shown: dict[str, bool]) -> None:
 
 
 def print_transfers(document: dict[str, Any]) -> None:
-    """Print a KV.TRANSFERS document as text."""
     show_line(plan_text(document))
     if document["plan"] is None:
         return

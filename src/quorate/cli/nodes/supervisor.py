@@ -57,7 +57,6 @@ class RunOptions(msgspec.Struct, frozen=True):
     what: str
     """The word for one process in messages: "node" or "worker"."""
     environment: Mapping[str, str]
-    """The environment variables of the node processes."""
     as_events: bool
     """If true, events are printed on stdout as JSON lines for programs."""
     log_format: str = "text"
@@ -176,7 +175,6 @@ class Supervisor:
         self._group.create_task(self._follow(child))
 
     def _prefix(self, spec: NodeSpec) -> str:
-        """Return the prefix that marks a log line as coming from the node `spec`."""
         if self._options.log_format == "json":
             return ""
         colour = _COLOURS[self._specs.index(spec) % len(_COLOURS)]

@@ -138,7 +138,6 @@ class WorkerHost:
         return specs
 
     def options(self, index: int) -> list[str]:
-        """Return the options of `quorate start` for the worker `index`."""
         options = ["--name", worker_name(self.name, index), "--data", str(self._path_of(index)), "--workers", "1"]
         if self._config_path is not None:
             options += ["--config", str(self._config_path)]

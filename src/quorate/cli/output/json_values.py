@@ -34,7 +34,6 @@ def value_fields(value: bytes, content_type: str) -> dict[str, Any]:
 
 
 def key_fields(key: bytes) -> dict[str, str]:
-    """Return the JSON field of a key: `key` if it is text, or else `key_base64`."""
     text = _text(key)
     return {"key_base64": base64.b64encode(key).decode()} if text is None else {"key": text}
 

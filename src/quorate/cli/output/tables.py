@@ -73,7 +73,6 @@ def progress_bar(total: float, width: int = 40, time_left: bool = False) -> Iter
 
 
 def table_of(*columns: str) -> Table:
-    """An empty table with these columns."""
     from rich import box  # noqa: PLC0415
     from rich.table import Table  # noqa: PLC0415
 
@@ -111,7 +110,6 @@ def show_line(text: str, mark: str = "") -> None:
 
 
 def coloured_state(state: str) -> Text:
-    """Return a node's state, coloured by its severity."""
     from rich.text import Text  # noqa: PLC0415
 
     return Text.assemble((printable_line(state), _STATE_STYLES.get(state, "yellow")))

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from quorate.cli.common.options import LocalPath, check_answerable, confirm, yes_option
+from quorate.cli.common.options import LocalPath, check_answerable, confirm, json_option, yes_option
 from quorate.net.address import split_address
 
 
@@ -31,7 +31,7 @@ from quorate.net.address import split_address
     help="Peer address of the copy of NODE, if it differs from the original's. The same for all copies.",
 )
 @yes_option
-@click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")
+@json_option
 def detach_command(data: Path, name: str, peers: tuple[str, ...], yes: bool, as_json: bool) -> None:
     """Turn the copy of a node into a node of a separate cluster.
 

@@ -59,7 +59,6 @@ class Session:
         """
 
     def wake_housekeeping(self) -> None:
-        """Wake up the housekeeping task, or start it if there is none."""
         self._attention.set()
         if self._housekeeper is None or self._housekeeper.done():
             self._housekeeper = self.traffic.loop.create_task(self._keep_house())
@@ -81,7 +80,6 @@ class Session:
         return housekeeper
 
     async def execute(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
-        """Run `command` within `total_ms`, with retries, and return its reply."""
         if self.closed:
             raise CallerError("the client is closed; connect again")
         self._budget.calls += 1

@@ -82,7 +82,6 @@ class Session:
         return self._timetable.wait_ms(self.router, now_ms()) / 1000
 
     def _poll(self, now: float) -> None:
-        """Ask for a newer ring if it is time to."""
         if self._timetable.poll_is_due(self.router, now):
             with contextlib.suppress(QuorateError):
                 self.learn_ring(PROBE_TIMEOUT_MS)

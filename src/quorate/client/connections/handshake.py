@@ -82,7 +82,6 @@ class Handshake(msgspec.Struct, frozen=True):
         return None
 
     def not_connected(self, error: OSError | UnicodeError) -> AttemptFailure:
-        """The failure for a connection that could not be opened."""
         if self.tls is not None:
             from quorate.client.connections.tls import handshake_fault  # noqa: PLC0415 - see above
 

@@ -43,13 +43,10 @@ _RECEIVE_BYTES = 65_536
 
 
 def now_ms() -> float:
-    """Return the monotonic time in milliseconds."""
     return monotonic() * 1000.0
 
 
 class Connection:
-    """A blocking socket and its parser."""
-
     def __init__(self, connected: socket.socket) -> None:
         self.socket = connected
         self._reader = hiredis.Reader()

@@ -183,8 +183,6 @@ os.register_at_fork(after_in_child=_forked)
 
 
 class StreamNode(Node):
-    """A node and the connections to it."""
-
     def __init__(self, address: str) -> None:
         super().__init__(address)
         self.connections: list[Connection] = []

@@ -118,7 +118,6 @@ class UpdateTime:
         return True
 
     def left_ms(self, now_ms: float) -> float:
-        """The time limit of the next request."""
         if self._context is not None and now_ms < self._renews_until_ms:
             return max(self._total_ms, CONTENDED_REQUEST_MS)
         return min(self._total_ms, max(ATTEMPT_TIMEOUT_MIN_MS, self._began_ms + self._total_ms - now_ms))
@@ -155,7 +154,6 @@ class TransactionTime:
         self._conflicts = 0
 
     def request_ms(self, now_ms: float) -> float:
-        """The time limit of the next request."""
         if self._ends_ms is None:
             return CONTENDED_REQUEST_MS
         return max(ATTEMPT_TIMEOUT_MIN_MS, self._ends_ms - now_ms)

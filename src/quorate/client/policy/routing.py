@@ -219,7 +219,6 @@ class Router(Generic[NodeT]):
         return router
 
     def everyone(self) -> list[NodeT]:
-        """The members, and the gateway if there is one."""
         return [*self.nodes.values(), *([] if self.gateway is None else [self.gateway])]
 
     def denied_everywhere(self) -> bool:
@@ -440,7 +439,6 @@ class Router(Generic[NodeT]):
             node.samples = 0
 
     def next_probe_ms(self) -> float | None:
-        """Return the time of the next probe, or None if no node is suspected."""
         return min((node.probe_at_ms for node in self.nodes.values() if node.suspected), default=None)
 
 

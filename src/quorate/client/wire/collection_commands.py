@@ -69,7 +69,6 @@ class TypedKey:
         self._codec = codec
 
     def type(self) -> Question[str]:
-        """Build the command that returns the key's Redis type."""
         return Question(self._ask("TYPE", expects=bytes), lambda reply: str(reply, "ascii"))
 
     def other_type(self, found: str) -> WrongType:
@@ -211,7 +210,7 @@ class SortedSetCommands(TypedKey):
         return self._change_all("ZREM", [member_of(member) for member in members])
 
     def rank(self, member: Key, reverse: bool) -> Question[int | None]:
-        return Question(self._ask("ZREVRANK" if reverse else "ZRANK", member_of(member), also=NoneType), _as_it_is)
+        return Question(self._ask("ZREVRANK" if reverse else "ZRANK", member_of(member), also=NoneType), lambda it: it)
 
     def range(self, start: int, stop: int | None, reverse: bool) -> Question[dict[str, float]]:
         """Build the ZRANGE for a Python slice. Unlike a slice, ZRANGE includes its last position."""
@@ -251,10 +250,6 @@ def _pairs(reply: list[bytes]) -> zip[tuple[bytes, bytes]]:
     return zip(reply[::2], reply[1::2], strict=True)
 
 
-def _as_it_is(reply: int | None) -> int | None:
-    return reply
-
-
 def _checked(amount: Number) -> Number:
     if isinstance(amount, bool) or not isinstance(amount, int | float) or isnan(amount):
         raise CallerError(f"give a number, not {amount!r}")
@@ -280,7 +275,6 @@ def _refuse(constant: str) -> Any:
 
 
 def _json_in(text: str) -> Any:
-    """The JSON value that `text` stands for, or `_NOT_JSON`."""
     if not text or text[0] not in _JSON_BEGINS:
         return _NOT_JSON
     try:

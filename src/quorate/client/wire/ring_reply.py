@@ -17,8 +17,6 @@ class Placement(msgspec.Struct, frozen=True):
 
 
 class RingReply(StagedRing, frozen=True):
-    """A reply to KV.RING."""
-
     default_n: int = 0
     """The n of buckets without properties; 0 if the node does not report it."""
     defaults: Placement = Placement()

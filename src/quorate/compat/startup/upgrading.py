@@ -15,19 +15,29 @@ Each step can be repeated. Until the last one, every start begins again with the
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import secrets
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
+from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
+from quorate.adapters.runtime.system import SystemRng
+from quorate.adapters.transport.candidate import hello_of
 from quorate.adapters.transport.candidate_proof import public_key
-from quorate.base.errors import StartupError
+from quorate.adapters.transport.tls import PeerTls
+from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
+from quorate.compat.levels import FIRST_LEVEL
 from quorate.compat.rings import misread_buckets
 from quorate.compat.startup import format_1
-from quorate.compat.startup.old_peers import levels_at
+from quorate.net.address import split_address
+from quorate.net.framing import frame_header
+from quorate.net.handshake import CANDIDATE, MAGIC, NONCE_BYTES, HandshakeRefused
 from quorate.node.membership.plans.losses import listed
 from quorate.node.membership.secrets import KEY_BYTES, id_of_key
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, stored_cluster_file, write_cluster_file
@@ -37,6 +47,10 @@ from quorate.server.directory.data_directory import Candidate, DataDirectory
 from quorate.server.network.certificates import peer_tls
 
 log = logging.getLogger("quorate.server")
+PEERS_ASKED_MAX: Final = 32
+TIMEOUT_S: Final = 2.0
+_ANSWER_BYTES_MAX: Final = 4096
+_NODE_ID: Final = "0" * 32
 
 
 def needs_upgrade(directory: DataDirectory) -> bool:
@@ -135,3 +149,42 @@ def _refuse_unsafe_plan(path: Path) -> None:
             "in other regions than those that have the writes. Start all nodes with the release that they ran. When "
             f"`quorate transfers` shows no change, upgrade again. {path.parent} is unchanged"
         )
+
+
+def levels_at(addresses: Sequence[str], cluster_id: str, tls: PeerTls) -> dict[str, int]:
+    """The feature level of each member of this cluster ("": of any) that answers at one of `addresses`. This blocks.
+
+    The answers are not authenticated. They only decide whether a start is refused with advice: the handshake keeps old
+    and new nodes apart in any case.
+    """
+    asked = addresses[:PEERS_ASKED_MAX]
+
+    async def ask_all() -> list[int | None]:
+        return await asyncio.gather(*(_level_at(address, cluster_id, tls) for address in asked))
+
+    return {address: level for address, level in zip(asked, asyncio.run(ask_all()), strict=True) if level is not None}
+
+
+async def _level_at(address: str, cluster_id: str, tls: PeerTls) -> int | None:
+    try:
+        hello = await hello_of(address, _NODE_ID, SystemRng(), tls)
+    except (HandshakeRefused, CallerError, TimeoutError):
+        return None
+    except (OSError, PeerError):
+        return FIRST_LEVEL if await _runs_first_release(address, cluster_id) else None
+    return hello.level if hello.cluster_id and cluster_id in ("", hello.cluster_id) else None
+
+
+async def _runs_first_release(address: str, cluster_id: str) -> bool:
+    """True if the first release runs at `address`. It used no TLS, and answers a plain-text hello with its own."""
+    hello = msgspec.msgpack.encode([1, MAGIC, 1, 1, cluster_id, CANDIDATE, _NODE_ID, "upgrade", bytes(NONCE_BYTES)])
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(*split_address(address))
+            with closing(writer):
+                writer.write(frame_header(len(hello), 0.0) + hello)
+                answer = await reader.read(_ANSWER_BYTES_MAX)
+    except OSError:
+        return False
+    # A member of another cluster answers with a refusal instead. Skip the first byte, which is the number of fields.
+    return msgspec.msgpack.encode([1, MAGIC, 1, 1])[1:] in answer

@@ -253,7 +253,6 @@ class CrossRegionReplication:
         return self._view.version
 
     def is_read_only(self) -> bool:
-        """True if this node has become read-only."""
         return bool(self._read_only_mode.reason)
 
 

@@ -127,7 +127,7 @@ def load_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest]) -> l
         raw = _opened(key, sealed)
         if raw is None or len(raw) != 8 * shape.leaf_count:
             return None
-        scheme, partition = _split_key(key)
+        scheme, partition = divmod(int.from_bytes(key[len(PREFIX) :], "big"), 1 << 16)
         forests[scheme].plant(partition, _from_bytes(raw))
         documents += 1
     return head.unhashed if documents == head.documents else None
@@ -143,10 +143,6 @@ def remove_trees(engine: Engine) -> None:
 def _key(scheme: Scheme, partition: int) -> bytes:
     # Only the schemes of `placement=together` need more than the four bytes that Quorate 0.10 reads.
     return PREFIX + scheme.to_bytes(6 if scheme >> 32 else 4, "big") + partition.to_bytes(2, "big")
-
-
-def _split_key(key: bytes) -> tuple[Scheme, int]:
-    return int.from_bytes(key[len(PREFIX) : -2], "big"), int.from_bytes(key[-2:], "big")
 
 
 def _to_bytes(leaves: array[int]) -> bytes:

@@ -5,6 +5,5 @@ Read `restoring` first. The files of a backup are written and read in `server.ba
 Invariant: a restore merges whole records and creates no versions, so any batch can be sent again, and a later write or
 delete wins over it.
 
-Pure modules: `backups`, `coverage`, `loaded_rows`, `merged_backups`, `merged_records`, `messages`,
-`restored_keys`.
+Pure modules: `backups`, `coverage`, `loaded_rows`, `merged_backups`, `merged_records`, `messages`.
 """

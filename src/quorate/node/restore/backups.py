@@ -26,22 +26,18 @@ class Backups(Protocol):
         `full` copies every file instead of sharing some with earlier backups. `regional` means that the backup covers
         only this node's region. Fails with `caller` while another part is being written.
         """
-        ...
 
     def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
         """Move the pause of transactions to `stage`, one of `PAUSE_STAGES`. The reply's field `needed` says whether
         this cluster needs a pause at all."""
-        ...
 
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with the progress of this node's latest part. While that part is being written, the reply is delayed
         briefly, so a client can poll in a loop."""
-        ...
 
     def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
         """Record on disk that the backup `backup_id` contains every acknowledged write. `quorate status` and the
         metrics report it as the last good backup."""
-        ...
 
     def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
         """Keep the latest `keep` good backups in `folder`, and remove all older backups. A good backup contains every
@@ -50,4 +46,3 @@ class Backups(Protocol):
         `good_id` is the good backup that the caller has just made. It is None if the caller is the command line of
         release 0.10.
         """
-        ...

@@ -85,11 +85,7 @@ class BlockWrites:
         if not all(is_storage_key(key, partitions) for key, _ in block):
             raise PeerError("a peer sent a block with an invalid key")
         self._transfers.count_bytes(len(message.body))
-
-        def reply(outcome: BlockReply) -> None:
-            self._ports.transport.send(member, outcome)
-
-        self._store(message, block, age_ms, reply)
+        self._store(message, block, age_ms, partial(self._ports.transport.send, member))
 
     def _store(self, request: WriteBlock, block: Block, age_ms: float, reply: Callable[[BlockReply], None]) -> None:
         if self._waiting >= BLOCKS_WAITING_MAX:

@@ -8,6 +8,8 @@ key that had `conflicts=none` in the backup or in the cluster, whatever its buck
 
 Such a record is therefore never combined with another, and only replaces a version that it descends from. The restoring
 node decides this from the copies of all replicas, because any one may be behind.
+
+`outcome_of` classifies what the merge did to a key.
 """
 
 from __future__ import annotations
@@ -15,16 +17,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import Enum
 from functools import reduce
+from typing import Literal
 
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.record import EXPIRY_CHANGED, Record, VersionVector
+from quorate.dynamo.versions.record import EXPIRY_CHANGED, Elements, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX, latest, pending_of
-from quorate.node.crdt.elements import has_names, value_elements
+from quorate.node.crdt.elements import COUNTER, has_names, value_elements
 from quorate.node.expiry.key_epochs import key_epoch_of
+from quorate.node.pages.layout import are_paged, paged_in
 from quorate.node.versions.algebra import sync
 from quorate.node.versions.losers import without_losers
+from quorate.node.versions.results import got
 from quorate.storage.element_types import Paged
+
+Outcome = Literal["restored", "tombstones", "deleted_since", "written_since"]
+"""The result of restoring one key. `tombstones` means that the key was already deleted in the backup, or has expired
+since."""
 
 
 class Source(Enum):
@@ -112,3 +122,39 @@ def _may_have_forgotten(clock: VersionVector, other: VersionVector) -> bool:
         return False
     last = {member_of(actor): actor for actor in sorted(clock)}
     return any(actor not in clock and actor < last.get(member_of(actor), 0) for actor in other)
+
+
+def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
+    """Classify a key by comparing its backed-up `record` with `found`, a read after the restore. It counts as restored
+    if readers see at least one of the backup's values, elements or increments."""
+    backed_up = got(record, 0, now_ms)
+    if not backed_up.found:
+        return "tombstones"
+    if not found.found:
+        return "deleted_since"
+    if backed_up.collection is not None:
+        elements = () if found.collection is None else found.collection.elements
+        # For a large collection, compare only the actors that wrote it. Comparing its members would read every page
+        # from disk.
+        if are_paged(elements) or backed_up.collection.is_paged:
+            shown = not _writers(elements).isdisjoint(_writers(backed_up.collection.elements))
+        else:
+            shown = not {element.dot for element in elements}.isdisjoint(
+                element.dot for element in backed_up.collection.elements
+            )
+    else:
+        shown = any(one.value == other.value for one in backed_up.siblings for other in found.siblings)
+        # Later increments change a counter's value, so also accept a clock that descends from the backup's.
+        if _is_counter(backed_up) and _is_counter(found):
+            shown = shown or descends(found.context.clock, record.clock)
+    return "restored" if shown else "written_since"
+
+
+def _is_counter(found: GetResult) -> bool:
+    return any(reset.name == COUNTER for reset in found.context.marks)
+
+
+def _writers(elements: Elements) -> set[int]:
+    if are_paged(elements):
+        return {actor for actor, _, _ in paged_in(elements[0]).writers}
+    return {element.actor for element in elements}

@@ -50,8 +50,7 @@ from quorate.node.pages.layout import is_paged, paged_bytes
 from quorate.node.pages.page_set import is_page
 from quorate.node.repair.streamer import RangeStreamer, range_of
 from quorate.node.restore.block_writes import BlockWrites
-from quorate.node.restore.merged_backups import Source, holds_expired_of, may_merge, outlives
-from quorate.node.restore.restored_keys import outcome_of
+from quorate.node.restore.merged_backups import Source, holds_expired_of, may_merge, outcome_of, outlives
 from quorate.node.store import Admin, RestoredRecord
 from quorate.node.tombstones.stamps import time_of
 from quorate.node.versions.algebra import resolve_last_write_wins

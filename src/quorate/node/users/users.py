@@ -204,12 +204,10 @@ class Account:
         self.writable: dict[bytes, bool] = {}
 
     def reads(self, bucket: bytes) -> bool:
-        """True if this user may read `bucket`."""
         found = self.readable.get(bucket)
         return self._judge(bucket, self.readable, self._read) if found is None else found
 
     def writes(self, bucket: bytes) -> bool:
-        """True if this user may write `bucket`."""
         found = self.writable.get(bucket)
         return self._judge(bucket, self.writable, self._write) if found is None else found
 

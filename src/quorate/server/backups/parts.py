@@ -27,8 +27,7 @@ from xxhash import xxh3_128
 from quorate.base.errors import CallerError, NewerFormat, StartupError
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
-from quorate.compat.backups import may_lack_traces
-from quorate.compat.levels import FIRST_LEVEL
+from quorate.compat.levels import FIRST_LEVEL, may_lack_traces
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.restore.backups import ID_FORMAT
 from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
@@ -48,8 +47,6 @@ _decode_metadata: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode
 
 
 class StoredFile(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One file of a node's store in a backup."""
-
     name: str
     size_bytes: int
     checksum: str
@@ -59,10 +56,7 @@ class StoredFile(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Part(msgspec.Struct, frozen=True):
-    """One node's part of a backup."""
-
     backup: str
-    """The id of the backup."""
     cluster_id: str
     node: str
     number: int

@@ -196,7 +196,6 @@ class BackupReader:
         return [self._whole(node, Space.DATA, b""), *hints]
 
     def _hinted_replicas(self, node: str) -> Iterator[bytes]:
-        """Yield the key prefix of each replica for which the part of `node` has hints."""
         snapshot, start = self._snapshots[node], b"\0\0"
         while first := next(readable_pairs(snapshot, Space.HINTS, start, END, partial(self._note, node)), None):
             yield first[0][:2]

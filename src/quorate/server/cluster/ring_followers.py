@@ -101,7 +101,6 @@ class SecretsInUse:
         self._known: list[ClusterSecret] = []
 
     def on_ring(self, ring: RingValue) -> None:
-        """Adopt the secrets of `ring`."""
         secrets = of_value(ring).secrets
         if secrets == self._known:
             return

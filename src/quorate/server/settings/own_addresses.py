@@ -113,7 +113,6 @@ def _is_here(entry: str, peer_listen: str) -> bool:
 
 
 def is_this_machine(host: str) -> bool:
-    """True if `host` is an address of this machine, or a name that resolves to one."""
     return any(map(_is_own, _resolved(host)))
 
 
