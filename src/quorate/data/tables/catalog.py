@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from sys import maxsize
 from typing import Final, NamedTuple
 
 import msgspec
@@ -21,6 +20,7 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.failure import Failure
+from quorate.base.ranges import COUNT_MAX
 from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
@@ -133,7 +133,7 @@ class Catalog:
             self._buckets = version, sorted([one for one in self.node.buckets() if one.startswith(BUCKET_PREFIX)])
         return self._buckets[1]
 
-    async def all(self, session: Session, after: str = "", count: int = maxsize) -> list[Table]:
+    async def all(self, session: Session, after: str = "", count: int = COUNT_MAX) -> list[Table]:
         """The first `count` tables after the name `after` that the user may read, sorted by name."""
         await self._confirm_ring()
         buckets = [one for one in self.buckets() if session.account.reads(one) and self._may_hold_table(one)]
