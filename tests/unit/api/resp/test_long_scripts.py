@@ -34,13 +34,7 @@ def slow_processor(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each look at the clock takes 0.2 ms, however busy the machine is."""
     looks = count()
     monkeypatch.setattr(sandbox, "thread_time", lambda: next(looks) * 0.000_2)
-    monkeypatch.setattr(sandbox.LuaSandbox, "_load", _load_with_fast_clock)
-
-
-def _load_with_fast_clock(self: Any, name: str, load: Any = sandbox.LuaSandbox._load) -> Any:
-    """Lua asks Python for the time only when its own clock has advanced."""
-    self._runtime.execute(b"local now = 0 os.clock = function() now = now + 1 return now end")
-    return load(self, name)
+    monkeypatch.setattr(sandbox, "perf_counter", count().__next__)  # Otherwise Lua would rarely ask for the time.
 
 
 def answer(client: Client, *command: Any) -> Any:

@@ -353,7 +353,12 @@ def test_time_and_json() -> None:
     ("setting", "action", "changed", "usual"),
     [
         ("encode_keep_buffer(false)", "cjson.encode_keep_buffer", [1, None], [1, 1]),
-        ("encode_max_depth(1)", "cjson.encode, {{1}}", [None, b"Cannot serialise, excessive depth"], [1, b"[[1]]"]),
+        (
+            "encode_max_depth(1)",
+            "cjson.encode, {{1}}",
+            [None, b"Cannot serialise, excessive nesting (2)"],
+            [1, b"[[1]]"],
+        ),
         ("decode_max_depth(1)", "cjson.decode, '[[1]]'", [None, b"Found too many nested data structures"], [1, [[1]]]),
         (
             "encode_invalid_numbers(true)",

@@ -3,10 +3,10 @@
 -- Scripts see no function that reaches the machine, and no object of Python's. Only strings, numbers and booleans pass
 -- between Lua and Python.
 
-local from_python, files, TOO_LONG, STEP_SECONDS, HELD_KIB_MAX, COMMANDS_MAX, SENT_BYTES_MAX = ...
+local from_python, files, TOO_LONG, STEP_SECONDS, HELD_KIB_MAX, COMMANDS_MAX, SENT_BYTES_MAX, ROOMY_KIB, SHORT_BYTES = ...
 local error, pcall, xpcall, type, tostring, tonumber, select = error, pcall, xpcall, type, tostring, tonumber, select
 local unpack, setmetatable, rawset, rawget, setfenv, load = unpack, setmetatable, rawset, rawget, setfenv, load
-local sethook, getinfo, clock, garbage = debug.sethook, debug.getinfo, os.clock, collectgarbage
+local sethook, getinfo, clock, garbage = debug.sethook, debug.getinfo, from_python.clock, collectgarbage
 local find, gmatch, gsub, sub, upper, format = string.find, string.gmatch, string.gsub, string.sub, string.upper, string.format
 local concat, maxn = table.concat, table.maxn
 
@@ -14,6 +14,7 @@ local concat, maxn = table.concat, table.maxn
 local INSTRUCTIONS_BETWEEN, INSTRUCTIONS_BETWEEN_LARGE, LARGE_KIB = 200, 20, 4096
 local CALLERS_SEARCHED = 20
 local COMPILED_BYTES_BETWEEN = 4096
+local FEW_ARGUMENTS = 100
 
 -- Lua creates this message outside of any protected call, where a failed allocation would end the process. A string
 -- that exists already needs none.
@@ -51,10 +52,11 @@ local function allocating(name)
 end
 
 local bits, seconds_left = computing("bits"), computing("seconds_left")
-local call_store, sha1 = allocating("call"), allocating("sha1")
+local call_store, sha1, convert = allocating("call"), allocating("sha1"), allocating("convert")
+local call_directly = from_python.call
 
--- The time limit. `clock` includes the other threads of the process, so it only shows when the time may be over.
--- Python then measures this thread.
+-- The time limit. `clock` is the wall clock, which is cheap to read, but only shows when the time may be over. Python
+-- then measures this thread.
 
 local ask_at, instructions_left, between = 0, 0, INSTRUCTIONS_BETWEEN
 
@@ -84,8 +86,12 @@ end
 
 -- The libraries keep the functions of `string` and `table` that they find, so `bounds` and `patterns` come last.
 local bytes, replies, set_random_state = files.bytes(), files.replies(), files.random()
-local cjson, reset_cjson = files.cjson(stop)
-local cmsgpack, struct = files.cmsgpack(bytes), files.struct(bytes)
+local struct = files.struct(bytes)
+local cjson, cmsgpack, reset_cjson = files.codecs(function(...)
+  local found = convert(...)
+  if found == TOO_LONG then stop() end
+  return found
+end)
 files.patterns(check_time)
 files.bounds(check_time)
 
@@ -93,23 +99,35 @@ files.bounds(check_time)
 
 local resp3 = false  -- The running script has called setresp(3).
 local commands_left, bytes_left = 0, 0  -- Counted here, because Python copies each argument, even a repeated one.
+local registered  -- While a library's own code runs: its functions so far, by name and in order.
+
+local function reply_to(arguments, count)
+  if count > FEW_ARGUMENTS then return call_store(resp3, arguments) end
+  if garbage("count") > ROOMY_KIB then return call_store(resp3, unpack(arguments, 1, count)) end
+  local reply = call_directly(resp3, unpack(arguments, 1, count))  -- A short reply fits. For a long one, Python makes room.
+  if #reply > SHORT_BYTES then limit_memory() end
+  return reply
+end
 
 local function call(...)
   local count = select("#", ...)
   if count == 0 then return { err = "ERR Please specify at least one argument for this redis lib call" } end
+  if registered then error("redis.call cannot be used while a library loads", 0) end
   local arguments = { ... }
   for place = 1, count do
     local argument = arguments[place]
-    if type(argument) == "number" then
+    local kind = type(argument)
+    if kind == "string" then
+      bytes_left = bytes_left - #argument
+    elseif kind == "number" then
       arguments[place] = format("%.17g", argument)
-    elseif type(argument) ~= "string" then
+    else
       return { err = "ERR Lua redis lib command arguments must be strings or integers" }
     end
-    bytes_left = bytes_left - #arguments[place]
   end
   commands_left = commands_left - 1
   if commands_left < 0 or bytes_left < 0 then stop() end
-  local reply = call_store(arguments, count, resp3)
+  local reply = reply_to(arguments, count)
   check_time()
   return (replies.value_at(reply, 1))
 end
@@ -145,6 +163,16 @@ redis.call = function(...)
   local reply = call(...)
   if type(reply) == "table" and reply.err then error(reply, 0) end
   return reply
+end
+
+redis.register_function = function(name, callback)
+  if not registered then error("redis.register_function can only be called on FUNCTION LOAD command", 0) end
+  local named = type(name) == "table" and name or { function_name = name, callback = callback }
+  if type(named.function_name) ~= "string" or type(named.callback) ~= "function" then
+    error("redis.register_function needs a function_name that is a string, and a callback that is a function", 0)
+  end
+  registered[#registered + 1] = { named.function_name, named.description or false, named.flags or {} }
+  registered[named.function_name] = named.callback
 end
 
 -- Operations on 32 bits, as the library bit has them.
@@ -216,7 +244,7 @@ local globals = setmetatable({
     if protected[content] then refuse() end
     return rawset(content, key, value)
   end,
-  string = read_only(string), table = read_only(table), math = read_only(math), os = read_only({ clock = clock }),
+  string = read_only(string), table = read_only(table), math = read_only(math), os = read_only({ clock = os.clock }),
   redis = read_only(redis), server = read_only(redis), cjson = read_only(cjson), bit = read_only(bit),
   cmsgpack = read_only(cmsgpack), struct = read_only(struct),
 }, { __index = absent })
@@ -249,17 +277,28 @@ local function note_line(problem)
   return problem
 end
 
+-- Runs a library's code, and then its function `name`. For an empty name, it returns a description of each function.
+local function call_function(library, name, keys, arguments)
+  registered = {}
+  library()
+  local functions = registered
+  registered = nil
+  if name == "" then return functions end
+  return (functions[name] or error("Function not found", 0))(keys, arguments)
+end
+
 -- Returns a function that runs the script, and returns the parts of its reply.
-local function prepared(script, keys, arguments, client_resp3, random_state)
-  local world = setmetatable({ KEYS = keys, ARGV = arguments }, environment)
+local function prepared(script, keys, arguments, client_resp3, random_state, name)
+  local world = setmetatable(name and {} or { KEYS = keys, ARGV = arguments }, environment)
   rawset(world, "_G", read_only(world))
   setfenv(script, world)
   set_random_state(random_state)
   reset_cjson()
   commands_left, bytes_left = COMMANDS_MAX, SENT_BYTES_MAX
-  resp3, failed_line, between = false, 0, INSTRUCTIONS_BETWEEN_LARGE
+  resp3, registered, failed_line, between = false, nil, 0, INSTRUCTIONS_BETWEEN_LARGE
   return function()
-    local value, parts = script(), {}
+    local value, parts = nil, {}
+    if name then value = call_function(script, name, keys, arguments) else value = script() end
     replies.encode(value, parts, client_resp3, resp3, 0)
     return parts
   end

@@ -19,10 +19,11 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from queue import SimpleQueue
-from time import thread_time
+from time import perf_counter, thread_time
 from typing import Any, Final, NamedTuple, Protocol
 
 from quorate.api.resp import replies
+from quorate.api.resp.scripting.codecs import NESTED, NO_MEMORY, Conversion
 from quorate.api.resp.scripting.source import checked_text, with_safe_functions
 from quorate.base.errors import CallerError
 from quorate.base.limits import (
@@ -44,7 +45,7 @@ Call = Callable[[list[bytes], bool], bytes]
 """Runs a command, and returns its reply. The second argument selects RESP3."""
 Outcome = tuple[bool, bytes, int]
 """(True, the reply, 0) if a script has finished, or else (False, the error, its line or 0)."""
-_FILES: Final = ("bounds", "bytes", "cjson", "cmsgpack", "patterns", "random", "replies", "struct")
+_FILES: Final = ("bounds", "bytes", "codecs", "patterns", "random", "replies", "struct")
 _STATE_BYTES_MAX: Final = 2 * SCRIPT_MEMORY_BYTES_MAX
 """The limit of a Lua state. It includes garbage, which Lua 5.1 does not collect when an allocation fails."""
 _ROOM_BYTES: Final = SCRIPT_DATA_BYTES_MAX + 2 * _STATE_BYTES_MAX
@@ -53,7 +54,9 @@ _UNLIMITED: Final = 0
 _ARGUMENTS_BETWEEN: Final = 32
 """How many arguments are passed to Lua between two checks of the time."""
 _TOO_LONG: Final = b"the script has run for too long"
-_NO_MEMORY: Final = b"ERR not enough memory"
+_NO_MEMORY: Final = b"ERR " + NO_MEMORY.encode()
+_SHORT_BYTES: Final = 4 * KIB
+"""A reply of this size fits into a state that is at most a quarter full, even if its stack and string table double."""
 _STEP_S: Final = ISOLATED_STEP_MS / 1000
 _STOP: Final = replies.error("ERR", "the script was stopped")
 _THREAD_STACK_BYTES: Final = 16 * MIB
@@ -128,7 +131,8 @@ class LuaSandbox:
     def __init__(self, state_bytes_max: int = _STATE_BYTES_MAX) -> None:
         from lupa import lua51  # noqa: PLC0415 - most nodes run no scripts
 
-        self._lua_error = lua51.LuaError
+        self._lua_error, self._lua_type = lua51.LuaError, lua51.lua_type
+        self._state_bytes_max = state_bytes_max
         self._runtime = lua51.LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -142,10 +146,14 @@ class LuaSandbox:
         self.spent = False
         self._own_end = self._whole_end = 0.0
         """The script's deadlines in its thread's processor time: for its own work, and including its commands."""
+        self._check_at = 0.0
+        """When a conversion next reads the processor time, which takes a system call."""
         # A cycle through Lua would keep a spent state until Python's next full collection.
         weak = weakref.proxy(self)
         called = {
             b"call": partial(LuaSandbox._on_call, weak),
+            b"convert": partial(LuaSandbox._convert, weak),
+            b"clock": perf_counter,
             b"seconds_left": partial(LuaSandbox._seconds_left, weak),
             b"limit_memory": partial(LuaSandbox._allow, weak, state_bytes_max),
             b"make_room": partial(LuaSandbox._allow, weak, state_bytes_max + _ROOM_BYTES),
@@ -160,6 +168,8 @@ class LuaSandbox:
             SCRIPT_MEMORY_BYTES_MAX // KIB,
             TRANSACTION_COMMANDS_MAX,
             TRANSACTION_BYTES_MAX,
+            state_bytes_max // 4 // KIB,
+            _SHORT_BYTES,
         )
 
     def _load(self, name: str) -> Any:
@@ -186,6 +196,12 @@ class LuaSandbox:
         if sum(map(len, invocation.keys)) + sum(map(len, invocation.arguments)) > SCRIPT_DATA_BYTES_MAX:
             return False, b"ERR the arguments of a script have at most %d MiB" % (SCRIPT_DATA_BYTES_MAX // MIB), 0
         return self._timed(call, SCRIPT_TIME_MS_MAX, self._start, function, invocation, SCRIPT_INSTRUCTIONS_MAX)
+
+    def list_functions(self, library: Any) -> Outcome:
+        """Run a library's own code. The reply has the name, description and flags of each of its functions."""
+        return self._timed(
+            _no_command, SCRIPT_LOAD_MS_MAX, self._start, library, Invocation([], [], False, 0, b""), inf
+        )
 
     async def run_in_steps(self, function: Any, invocation: Invocation, commands: Commands) -> Outcome:
         """Run a script that `run` has stopped, and let other requests run in between. The state is spent afterwards."""
@@ -222,12 +238,12 @@ class LuaSandbox:
             self._call, self._ask = _no_command, None
 
     def _start(self, function: Any, invocation: Invocation, instructions_max: float) -> Outcome:
-        keys, arguments, resp3, random = invocation
+        keys, arguments, resp3, random, name = invocation
         tables = self._table_of(keys), self._table_of(arguments)
         if len(keys) + len(arguments) > _ARGUMENTS_BETWEEN and self._seconds_left() <= 0:
             self.spent = True
             return False, self.LATE, 0
-        return self._protected(self._run, instructions_max, function, *tables, resp3, int(random * (1 << 48)))
+        return self._protected(self._run, instructions_max, function, *tables, resp3, int(random * (1 << 48)), name)
 
     def _table_of(self, texts: Sequence[bytes]) -> Any:
         return self._runtime.table_from(texts if len(texts) <= _ARGUMENTS_BETWEEN else self._in_time(texts))
@@ -282,21 +298,38 @@ class LuaSandbox:
         self._own_end = thread_time() + _STEP_S
         return _STEP_S
 
-    def _on_call(self, arguments: Any, count: int, resp3: bool) -> bytes:
-        """Run a command for `redis.call`. No exception may reach Lua."""
-        began = thread_time()
+    def _on_call(self, resp3: bool, *given: Any) -> bytes:
+        """Run a command for `redis.call`, given its arguments or a table of them. No exception may reach Lua."""
+        began = perf_counter()
         try:
-            return _bounded(self._call([arguments[place] for place in range(1, count + 1)], resp3))
+            reply = self._call(list(given if type(given[0]) is bytes else given[0].values()), resp3)
         except Exception as error:
-            return replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
-        finally:
-            self._own_end += thread_time() - began
+            reply = replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
+        if self._ask is None:  # Otherwise the command has run on another thread.
+            self._own_end += perf_counter() - began
+        if len(reply) > SCRIPT_DATA_BYTES_MAX:
+            return replies.error("ERR", f"a script gets replies of at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB")
+        if len(reply) > _SHORT_BYTES:
+            self._allow(self._state_bytes_max + _ROOM_BYTES)
+        return reply
 
+    def _convert(self, method: bytes, *arguments: Any) -> Any:
+        """Call a method of `Conversion` for `codecs.lua`. No exception may reach Lua."""
+        conversion = Conversion(self._runtime.table_from, self._lua_type, self._check_limits)
+        try:
+            results = getattr(conversion, method.decode())(*arguments)
+            return self._runtime.table_from([len(results), *results], recursive=True)
+        except Exception as error:
+            return (NESTED if isinstance(error, RecursionError) else str(error)).encode()
 
-def _bounded(reply: bytes) -> bytes:
-    if len(reply) > SCRIPT_DATA_BYTES_MAX:
-        return replies.error("ERR", f"a script gets replies of at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB")
-    return reply
+    def _check_limits(self) -> None:
+        if self._runtime.get_memory_used() > self._state_bytes_max:
+            raise CallerError(NO_MEMORY)
+        if perf_counter() >= self._check_at:
+            left_s = self._seconds_left()
+            if left_s <= 0:
+                raise CallerError(_TOO_LONG.decode())
+            self._check_at = perf_counter() + min(left_s, _STEP_S / 4)
 
 
 def _no_command(arguments: list[bytes], resp3: bool) -> bytes:
@@ -362,3 +395,5 @@ class Invocation(NamedTuple):
     resp3: bool
     random: float
     """The seed of `math.random`, from 0 to 1. A rerun gets the same seed, and so picks the same keys."""
+    function: bytes | None = None
+    """For FCALL, the function to call. The script is then the code of its library."""

@@ -10,6 +10,7 @@ it through another. The others compile it only when a client runs it.
 from __future__ import annotations
 
 import hashlib
+import re
 from typing import Any, Final
 
 from quorate.api.resp import replies
@@ -24,6 +25,8 @@ CHANNEL: Final = b"\0script"
 """The channel on which nodes publish new scripts. A client that publishes there only loads a script."""
 _FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 _FIRST_LINE_BYTES_MAX: Final = 1024
+_OWN_PLACE: Final = re.compile(r"^(?:sandbox|bounds|bytes|codecs|patterns|random|replies|struct):\d+:")
+"""The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
 _BUSY: Final = Failure("overloaded", "not done: this node is running too many long scripts", [], 10)
 
 
@@ -116,7 +119,7 @@ class Scripts:
         sandbox = self._sandbox
         assert sandbox is not None, "it has compiled the script"
         commands.limit_by(sandbox.is_late)
-        return _reply(sandbox, digest, *sandbox.run(function, invocation, commands.reply_to))
+        return _reply(sandbox, digest, invocation, *sandbox.run(function, invocation, commands.reply_to))
 
     async def run_in_steps(self, digest: bytes, body: bytes, invocation: Invocation, commands: Commands) -> bytes:
         """Run a script that has raised `ScriptIsLong`, with pauses for other requests."""
@@ -130,7 +133,8 @@ class Scripts:
         try:
             await commands.pause()
             sandbox = LuaSandbox()
-            return _reply(sandbox, digest, *await sandbox.run_in_steps(sandbox.compile(body), invocation, commands))
+            outcome = await sandbox.run_in_steps(sandbox.compile(body), invocation, commands)
+            return _reply(sandbox, digest, invocation, *outcome)
         finally:
             self.long_runs.remove(commands)
 
@@ -160,11 +164,14 @@ def _digest_of(body: bytes) -> bytes:
     return hashlib.sha1(body, usedforsecurity=False).hexdigest().encode()
 
 
-def _reply(sandbox: LuaSandbox, digest: bytes, done: bool, reply: bytes, line: int) -> bytes:
+def _reply(sandbox: LuaSandbox, digest: bytes, invocation: Invocation, done: bool, reply: bytes, line: int) -> bytes:
     if done:
         return reply
     code, _, message = reply.decode(errors="replace").partition(" ")
-    message = f"{message} script: {digest.decode()}, on @user_script{f':{line}' if line > 0 else ''}."
+    place = f"user_script:{line}" if line > 0 else "user_script"
+    message = f"{_OWN_PLACE.sub(f'{place}:', message)} script: {(invocation.function or digest).decode()}, on @{place}."
+    if invocation.function:
+        message = message.replace("user_script", "user_function")
     if reply in sandbox.STOPPED:
         raise (ScriptIsLong if reply == sandbox.LATE else CallerError)(message)
     return replies.error(code, message)

@@ -1,0 +1,252 @@
+"""Converts Lua values to and from JSON and MessagePack, with the results of Redis's cjson and cmsgpack.
+
+msgspec does most of the work. It parses only UTF-8, and Lua's strings hold any bytes, so slower parsers take the rest.
+Python has control here, so Lua's limits do not apply, and a conversion has to check them itself.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Callable
+from itertools import chain
+from math import isfinite
+from operator import itemgetter
+from typing import Any, Final
+
+import msgspec
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import KIB, SCRIPT_DATA_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX
+
+NO_MEMORY: Final = "not enough memory"
+NESTED: Final = "Found too many nested data structures"
+_MISSING: Final = "Missing bytes in input."
+_BAD: Final = "Bad data format in input."
+_UTF_8: Final = ("utf-8", "surrogateescape")
+_FEW_VALUES: Final = 32
+_VALUE_BYTES: Final = 16
+_BYTES_BETWEEN: Final = _FEW_VALUES * _VALUE_BYTES
+"""How much is converted between two checks of the limits."""
+_TABLES_MAX: Final = SCRIPT_MEMORY_BYTES_MAX // 32
+"""More tables than this cannot fit into a Lua state."""
+_SHORT_BYTES: Final = 256 * KIB
+_PACKED_DEPTH_MAX: Final = 16
+"""Deeper tables become nil, which also ends cycles."""
+_SINGLE_MAX: Final = float.fromhex("0x1.fffffep127")
+_NUMBERS: Final = {202 + at: struct.Struct(f">{letter}") for at, letter in enumerate("fdBHIQbhiq")}
+_SIZES: Final = {217 + at: struct.Struct(f">{letter}") for at, letter in enumerate("BHIHIHI")}
+"""The markers of MessagePack that a number follows, or the size of a string (three), an array or a map (two each)."""
+_SHORT_STRINGS: Final = [bytes((160 + size,) if size < 32 else (217, size)) for size in range(256)]
+_lenient_json: Final = json.JSONDecoder(parse_int=float, strict=False).decode
+
+
+class Conversion:
+    """One call of a library function. Its methods return the function's results, or raise `CallerError`."""
+
+    __slots__ = ("_check", "_check_at", "_lua_type", "_null", "_size", "_table")
+
+    def __init__(self, table: Callable[..., Any], lua_type: Callable[[Any], str], check: Callable[[], None]) -> None:
+        """`table` makes a Lua table. `check` raises once the script has used up its time or memory."""
+        self._table, self._lua_type, self._check = table, lua_type, check
+        self._size, self._check_at = 0, _BYTES_BETWEEN
+        """About how many bytes have been converted, and at which size the limits are checked next."""
+        self._null = None
+
+    def _count(self, size: int) -> None:
+        self._size += size
+        if self._size > self._check_at:
+            self._check_at = self._size + _BYTES_BETWEEN
+            self._check()
+
+    def _to_lua(self, value: Any, depth: int) -> Any:
+        """Convert a parsed value. A small list or dict stays one, since lupa converts many faster in a single call."""
+        kind = type(value)
+        if kind is str:
+            return value.encode(*_UTF_8)
+        if kind is int or kind is float:
+            return float(value)
+        if value is None or kind is bool:
+            return self._null if value is None else value
+        if kind is not list and kind is not dict:
+            raise CallerError(_BAD)
+        if not depth:
+            raise CallerError(NESTED)
+        convert, depth, began = self._to_lua, depth - 1, self._size
+        if len(value) > _FEW_VALUES:
+            table = self._table()  # Many similar strings are slow to add, so check the time in between.
+            for key, item in enumerate(value, 1) if kind is list else value.items():
+                self._count(_VALUE_BYTES)
+                one = convert(item, depth)
+                table[_key(convert(key, 0))] = self._table(one, recursive=True) if type(one) in (list, dict) else one
+            return table
+        self._count(_VALUE_BYTES * (1 + len(value)))
+        small: Any = [convert(item, depth) for item in (value if kind is list else value.values())]
+        if kind is dict:
+            keys = [key.encode(*_UTF_8) if type(key) is str else _key(convert(key, 0)) for key in value]
+            small = dict(zip(keys, small))  # noqa: B905 - `strict` is slow
+        return small if self._size - began < _BYTES_BETWEEN else self._table(small, recursive=True)
+
+    def _entries(self, table: Any) -> list[tuple[Any, Any]]:
+        """Copy a table's keys and values. Their size is limited, as a table can refer to one long string very often."""
+        entries = []
+        for entry in table.items():
+            key, item = entry
+            self._size += _VALUE_BYTES + (type(key) is bytes and len(key)) + (type(item) is bytes and len(item))
+            if self._size > self._check_at:
+                if self._size > SCRIPT_MEMORY_BYTES_MAX:
+                    raise CallerError(NO_MEMORY)
+                self._count(0)
+            entries.append(entry)
+        return entries
+
+    def from_json(self, text: bytes, depth_max: int, null: Any) -> list[Any]:
+        self._null = null
+        if len(text) > _SHORT_BYTES:
+            if len(text) > SCRIPT_DATA_BYTES_MAX or text.count(b"[") + text.count(b"{") > _TABLES_MAX:
+                raise CallerError(NO_MEMORY)
+            self._check()
+        try:
+            try:
+                return [self._to_lua(msgspec.json.decode(text), depth_max)]
+            except (msgspec.DecodeError, UnicodeError, OverflowError):
+                return [self._to_lua(_lenient_json(text.decode(*_UTF_8)), depth_max)]
+        except (json.JSONDecodeError, UnicodeError) as error:
+            at = error.pos + 1 if isinstance(error, json.JSONDecodeError) else 1
+            raise CallerError(f"Expected value but found invalid token at character {at}") from None
+
+    def to_json(self, value: Any, depth_max: int, digits: int, invalid: bool | bytes) -> list[bytes]:
+        # Each byte of a string passes through msgspec as one character. Only strings can contain what is replaced.
+        text = msgspec.json.encode(self._for_json(value, 1, (depth_max, digits, invalid)))
+        if len(text) > SCRIPT_MEMORY_BYTES_MAX:
+            raise CallerError(NO_MEMORY)
+        return [text.decode().encode("latin-1").replace(b"/", b"\\/").replace(b"\x7f", b"\\u007f")]
+
+    def _for_json(self, value: Any, depth: int, settings: tuple[int, int, bool | bytes]) -> Any:
+        kind = type(value)
+        if kind is bytes:
+            return value.decode("latin-1")
+        if kind is int or kind is float:
+            return msgspec.Raw(_json_number(value, settings))
+        if kind is bool or value is None or (lua_type := self._lua_type(value)) == "userdata":
+            return value if kind is bool else None
+        if lua_type != "table":
+            raise CallerError(f"Cannot serialise {lua_type}: type not supported")
+        if depth > settings[0]:
+            raise CallerError(f"Cannot serialise, excessive nesting ({depth})")
+        items: dict[Any, Any] = {}
+        length = 0
+        for place, (key, item) in enumerate(self._entries(value), 1):
+            if not place % _FEW_VALUES:
+                self._check()
+            if type(key) is int:
+                length = max(length, key) if key > 0 and length >= 0 else -1
+                items[key] = self._for_json(item, depth + 1, settings)
+            else:
+                length = -1
+                items[_json_key(key, settings)] = self._for_json(item, depth + 1, settings)
+        if length > 10 and length > 2 * len(items):
+            raise CallerError("Cannot serialise table: excessively sparse array")
+        return list(map(items.get, range(1, length + 1))) if length > 0 else items
+
+    def from_msgpack(self, text: bytes) -> list[Any]:
+        if len(text) <= _SHORT_BYTES:  # In a longer text, each byte could become a list of Python's.
+            try:
+                return [self._to_lua(msgspec.msgpack.decode(text), -1)]
+            except (msgspec.DecodeError, UnicodeError, CallerError):
+                self._check()
+        return self.from_msgpack_at(text, 0, len(text))[1:]
+
+    def from_msgpack_at(self, text: bytes, at: int, limit: int) -> list[Any]:
+        """Return the offset after up to `limit` values, or -1 at the end of `text`, and then these values."""
+        if not (type(at) is int and at >= 0 and limit >= 0):
+            raise CallerError(f"Invalid request to unpack with offset of {at} and limit of {limit}.")
+        if at > len(text):
+            raise CallerError(f"Start offset {at} greater than input length {len(text)}.")
+        values: list[Any] = []
+        try:
+            while at < len(text) and len(values) < min(limit, _TABLES_MAX):
+                value, at = self._unpacked(text, at)
+                values.append(value)
+        except (IndexError, struct.error):
+            raise CallerError(_MISSING) from None
+        return [-1 if at == len(text) else at, *values]
+
+    def _unpacked(self, text: bytes, at: int) -> tuple[Any, int]:
+        self._count(_VALUE_BYTES)
+        marker, at = text[at], at + 1
+        if not 128 <= marker < 224:
+            return marker if marker < 128 else marker - 256, at
+        if marker in (192, 194, 195):
+            return None if marker == 192 else marker == 195, at
+        if marker in _NUMBERS:
+            return float(_NUMBERS[marker].unpack_from(text, at)[0]), at + _NUMBERS[marker].size
+        if marker < 192:
+            size = marker & (15 if marker < 160 else 31)
+        elif marker in _SIZES:
+            size, at = _SIZES[marker].unpack_from(text, at)[0], at + _SIZES[marker].size
+        else:
+            raise CallerError(_BAD)
+        if at + size > len(text):
+            raise CallerError(_MISSING)
+        if 160 <= marker < 220:
+            return text[at : at + size], at + size
+        table = self._table()
+        for place in range(1, size + 1):
+            key, at = (place, at) if 144 <= marker < 222 else self._unpacked(text, at)
+            table[_key(key)], at = self._unpacked(text, at)
+        return table, at
+
+    def to_msgpack(self, values: Any, count: int) -> list[bytes]:
+        given = dict(self._entries(values))
+        return [b"".join([self._packed(given.get(place), 0) for place in range(1, count + 1)])]
+
+    def _packed(self, value: Any, depth: int) -> bytes:
+        kind = type(value)
+        if kind is bytes:
+            size = len(value)
+            return (_SHORT_STRINGS[size] if size < 256 else _header(size, 160, 32, 218)) + value
+        if kind is float and (not isfinite(value) or abs(value) <= _SINGLE_MAX):
+            single = _NUMBERS[202].pack(value)
+            if _NUMBERS[202].unpack(single)[0] == value:
+                return b"\xca" + single
+        if kind is int or kind is float or kind is bool:
+            return msgspec.msgpack.encode(value)
+        if depth == _PACKED_DEPTH_MAX or self._lua_type(value) != "table":
+            return b"\xc0"
+        entries = self._entries(value)
+        is_array = all(type(key) is int and 0 < key <= len(entries) for key, _ in entries)
+        parts = [_header(len(entries), 144, 16, 220) if is_array else _header(len(entries), 128, 16, 222)]
+        for part in map(itemgetter(1), sorted(entries)) if is_array else chain.from_iterable(entries):
+            parts.append(self._packed(part, depth + 1))
+            if not len(parts) % _FEW_VALUES:
+                self._check()
+        return b"".join(parts)
+
+
+def _key(key: Any) -> Any:
+    if key is None or key != key:  # noqa: PLR0124 - Lua would raise this error across Python's frames.
+        raise CallerError("table index is nil or NaN")
+    return key
+
+
+def _json_key(key: Any, settings: tuple[int, int, bool | bytes]) -> str:
+    if type(key) is not bytes and type(key) is not float:
+        raise CallerError("Cannot serialise table: table key must be a number or string")
+    return (key if type(key) is bytes else _json_number(key, settings)).decode("latin-1")
+
+
+def _json_number(number: float, settings: tuple[int, int, bool | bytes]) -> bytes:
+    _, digits, invalid = settings
+    if isfinite(number) or invalid is True:
+        return b"%.*g" % (digits, number)
+    if not invalid:
+        raise CallerError("Cannot serialise number: must not be NaN or Inf")
+    return b"null"
+
+
+def _header(size: int, short: int, short_sizes: int, long: int) -> bytes:
+    """`short` is the first marker that includes the size, and `long` the marker of a size in two bytes."""
+    if size < short_sizes:
+        return bytes((short + size,))
+    return struct.pack(">BH", long, size) if size < 1 << 16 else struct.pack(">BI", long + 1, size)
