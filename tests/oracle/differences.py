@@ -46,7 +46,6 @@ DIFFERENCES = [
         """,
         conditional=True,
     ),
-    Difference("functions", "FCALL value 0"),
     Difference("TTLs of hash fields", "HEXPIRE key 1 FIELDS 1 value", conditional=True),
     Difference("modules, `MONITOR`"),
     Difference("the payload of `DUMP`, and the replies of `OBJECT`"),

@@ -86,6 +86,27 @@ LIBRARIES = [
     "local all = cmsgpack.pack(1, 'a', 3) return {{cmsgpack.unpack_one(all, 1)}, {cmsgpack.unpack_limit(all, 5, 1)}}",
     "return cmsgpack.unpack('\\221\\255\\255\\255\\255')",
     "return cmsgpack.unpack('\\193')",
+    "return {cmsgpack.unpack(cmsgpack.pack('\\255', {['\\200'] = {0.5}}, nil, {[true] = 1}, {[1.5] = 'x'}))}",
+    "return cmsgpack.pack(cmsgpack.unpack(cmsgpack.pack({[true] = {[1.5] = {[3] = '\\255'}}})), {[1] = 1, [3] = 3})",
+    "return cmsgpack.unpack('\\196\\1a')",
+    "return cmsgpack.unpack('\\129\\192\\1')",
+    "return {cmsgpack.unpack('')}",
+    "return cmsgpack.pack(0/0 ~= 0, cjson.null, type, -0.0, 2^63, 1e39)",
+    f"return cjson.encode({{{NUMBERS}, 0.1, -1.5, 1e300, 5e-324, 1e14, 123456789012345}})",
+    "local all = {} for n = 0, 255 do all[n + 1] = string.char(n) end return cjson.encode(table.concat(all))",
+    "local all = {} for n = 0, 255 do all[n + 1] = string.char(n) end return cjson.decode(cjson.encode(all))",
+    "return {cjson.encode({}), cjson.encode({[2] = 1}), cjson.encode({[1.5] = 1}), cjson.encode({[0] = {[-1] = 2}})}",
+    "return cjson.encode({[100] = 1})",
+    "return cjson.encode({[true] = 1})",
+    "return cjson.encode({type})",
+    "local cycle = {} cycle[1] = cycle return cjson.encode(cycle)",
+    "cjson.encode_number_precision(3) local text = cjson.encode(1 / 3) cjson.encode_number_precision(14) return text",
+    """return cjson.encode(cjson.decode('{"name": "a", "opts": {"x": null, "y": [], "z": 1e2}, "n": -0.5}'))""",
+    r"""return cjson.decode('["\\ud83d\\ude00\\u00e9\\u0000", "\255\t", 12345678901234567890 ]')[1]""",
+    "return {tostring(cjson.decode('[1e999, 12345678901234567890]')[2]), cjson.decode('007'), cjson.decode(12)}",
+    *[f"return cjson.decode([==[{text}]==])" for text in ("", "[1,]", '{"a" 1}', "[1] x", "hello", r'"\ud83d"')],
+    "return cjson.decode(('['):rep(1001) .. (']'):rep(1001))",
+    "return #cjson.decode(('['):rep(200) .. (']'):rep(200))",
     "return struct.pack('dLc0', 1.5, 5, 'hello')",
     "return {struct.unpack('dLc0', struct.pack('dLc0', 1700000000123, 5, 'hello'))}",
     "return {struct.unpack('Bc0I', struct.pack('Bc0I', 2, 'id', 7))}",
@@ -122,6 +143,38 @@ LIBRARIES = [
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_the_libraries_of_scripts(connect: Connect, protocol: int) -> None:
     check(Episode([Step([b"EVAL", body.encode(), b"0"]) for body in LIBRARIES], protocol, 1), connect)
+
+
+SHOP = """#!lua name=shop
+redis.register_function('restock', function(keys, args) return redis.call('INCRBY', keys[1], args[1]) end)"""
+PEEK = """#!lua name=peek
+redis.register_function{function_name = 'peek', description = 'Reads', flags = {'no-writes'},
+  callback = function(keys, args) return {redis.call(args[1], keys[1])} end}"""
+FUNCTIONS = [
+    ("FUNCTION", "FLUSH"),
+    *[("FUNCTION", "LOAD", code) for code in (SHOP, SHOP, PEEK, SHOP.replace("=shop", "=copy"), "return 1")],
+    *[("FUNCTION", "LOAD", "REPLACE", code) for code in (SHOP, SHOP + " error('no')", "#!lua name=shop\nreturn 1")],
+    *[("FUNCTION", "LOAD", "REPLACE", SHOP.replace(*edit)) for edit in [("lua", "go"), ("shop", "a-b"), ("ock", "-")]],
+    ("FUNCTION", "LOAD", "REPLACE", SHOP + " redis.call('PING')"),
+    ("FUNCTION", "LOAD", "REPLACE", SHOP + SHOP.partition("\n")[2]),
+    ("FUNCTION", "LOAD", "REPLACE", PEEK.replace("no-writes", "other")),
+    *[(call, "restock", "1", "tea", amount) for call in ("FCALL", "FCALL_RO") for amount in ("12", "x")],
+    *[(call, "PEEK", "1", "tea", command) for call in ("FCALL", "FCALL_RO") for command in ("GET", "INCR")],
+    ("FCALL", "restock", "2", "tea"),
+    ("EVAL", "redis.register_function('f', function() end)", "0"),
+    ("FUNCTION", "LIST", "LIBRARYNAME", "p*", "WITHCODE"),
+    ("FUNCTION", "STATS"),
+    *[("FUNCTION", action, "peek") for action in ("DELETE", "DELETE", "LIST", "FLUSH")],
+    ("FCALL", "peek", "0"),
+    ("FLUSHALL",),
+    ("FUNCTION", "LIST"),
+    ("FUNCTION", "KILL"),
+]
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_functions(connect: Connect, protocol: int) -> None:
+    check(Episode([Step([word.encode() for word in command]) for command in FUNCTIONS], protocol, 1), connect)
 
 
 def evaluated(command: list[bytes]) -> list[bytes]:

@@ -49,7 +49,7 @@ _NOTES: Final = (
 
 def needs_consensus(command: Command) -> bool:
     """True if every use of the command on a key needs a `conflicts=none` bucket."""
-    in_group = command.group in _CONSENSUS_GROUPS and command.name != "script"
+    in_group = command.group in _CONSENSUS_GROUPS and command.name not in ("script", "function")
     return in_group or BLOCKING in command.flags or command.name in _CONSENSUS_COMMANDS
 
 

@@ -13,3 +13,5 @@ BUCKETS: Final = {number: b"redis-db-%d" % number for number in range(1, DATABAS
 """Maps the numbers 1 to 15 to the buckets that store those databases."""
 PREFIXES: Final = (b"", *[bucket + b":" for bucket in BUCKETS.values()])
 """By database number: the prefix that turns a key of that database into its `bucket:key` name in database 0."""
+FUNCTIONS: Final = b"redis-functions"
+"""The bucket that stores the libraries of FUNCTION LOAD. It is part of no database, so FLUSHALL spares it."""

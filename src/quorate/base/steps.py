@@ -87,7 +87,11 @@ def finished(work: Divided[T]) -> T:
 
 def immediately(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never actually suspends, and return its result."""
-    results: list[T] = []
-    run(coroutine, results.append)
-    assert results, "the coroutine does not wait"
-    return results[0]
+    values: list[Any] = [None]
+    try:
+        while values:
+            coroutine.send(values.pop()).start(values.append)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise AssertionError("the coroutine does not wait")

@@ -33,7 +33,8 @@ class KeyPattern:
         self._test = None if pattern == literal + b"*" else compile_glob(pattern)
         self._skipped = len(databases.PREFIXES[database or 0])
         """The length of the database's prefix, which the pattern does not describe."""
-        self._hidden = databases.PREFIXES[1:] if database == 0 and b":" not in literal else ()
+        others = databases.PREFIXES[1:] if database == 0 else ()
+        self._hidden = (databases.FUNCTIONS + b":", *others) if not database and b":" not in literal else ()
         self.is_everything = database is None and pattern == b"*"
         self.bucket, self.prefix = ALL_BUCKETS, b""
         if database:

@@ -18,6 +18,7 @@ from quorate.api.resp.command import CommandTable
 from quorate.api.resp.key_counts import KeyCounts
 from quorate.api.resp.pipeline import Pipeline
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
+from quorate.api.resp.scripting.libraries import Libraries
 from quorate.api.resp.scripting.scripts import CHANNEL, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.topology import Topology
@@ -111,7 +112,7 @@ class RespListener:
         store.on_published(self._on_published)
         self.scan_cursors = ScanCursors(store, limits.SCAN_CURSORS_MAX)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
-        self.scripts = Scripts()
+        self.scripts, self.libraries = Scripts(), Libraries(store, self.database)
         self.pops_in_flight = 0  # Pops whose elements are neither delivered nor requeued yet.
         self.connections: dict[int, Client] = {}  # By client id, oldest first.
         self._strangers: dict[int, Client] = {}  # The connections that are evicted first.

@@ -59,6 +59,13 @@ def _transacting(arguments: list[bytes]) -> Need | list[Buckets]:
     return [(Need.READ if verb == b"IF" else Need.WRITE, [split_name(name)[0]]) for verb, name, _ in clauses]
 
 
+def _on_libraries(arguments: list[bytes]) -> Need | Buckets:
+    action = arguments[1].upper()
+    if action in (b"STATS", b"KILL"):
+        return Need.NOTHING
+    return Need.READ if action in (b"LIST", b"DUMP") else Need.WRITE, [databases.FUNCTIONS]
+
+
 def _scanning(arguments: list[bytes]) -> Need | bytes:
     return KeyPattern(parse_options(arguments, 2, SCAN_OPTIONS).get(b"MATCH", b"*")).bucket or Need.NOTHING
 
@@ -69,6 +76,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     # Each queued command is checked separately.
     **dict.fromkeys(("multi", "exec", "discard", "unwatch"), Need.NOTHING),
     "script": Need.NOTHING,  # Each command of a script is checked separately.
+    "function": _on_libraries,
     **dict.fromkeys(("readonly", "readwrite", "asking", "command", "info", "time", "role", "lastsave"), Need.NOTHING),
     **dict.fromkeys(("cluster", "kv.cluster", "kv.ring"), Need.NOTHING),
     "client": _second({b"LIST": Need.ADMIN, b"KILL": Need.ACTION}, Need.NOTHING),

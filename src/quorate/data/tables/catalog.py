@@ -193,7 +193,7 @@ class Catalog:
         raise Failed(Failure("unavailable", "the bucket is still being converted; `quorate transfers` shows that"))
 
     def _is_prepared(self, bucket: bytes) -> bool:
-        return self._may_hold_table(bucket) and (bucket == TOKEN_BUCKET or bucket in self.buckets())
+        return self._may_hold_table(bucket) and (bucket == TOKEN_BUCKET or bucket in self.node.buckets())
 
     async def change(self, session: Session, name: str, change: Callable[[Table], Table]) -> Table:
         """Replace a table's description by the result of `change`, which may run several times and may raise

@@ -105,6 +105,11 @@ class Attempts:
         """True if `read` would lock no key and try a speculative read first, which needs no wait."""
         return self._may_speculate and not self._ticket and self._is_thrifty(among)
 
+    def read_immediately(self, key: Key, among: int, is_contended: bool) -> GetResult | None:
+        """Return what `read` would, or None if that needs a lock or a wait."""
+        may_read = self._may_speculate and self._is_thrifty(among) and not (self._ticket and is_contended)
+        return self.read_speculatively(key) if may_read else None
+
     def read_speculatively(self, key: Key) -> GetResult | None:
         found = self._transactions.read_speculatively(key)
         self.has_speculated = self.has_speculated or found is not None

@@ -25,8 +25,9 @@ _ABSENT: Final = got(None, 0, 0)
 class Lookahead:
     """Supplies speculative values for the keys that one run lacks. `misses` counts the earlier runs that lacked keys.
 
-    The first miss ends its run, because it is usually the only one. Later, a key without a local copy counts as absent.
-    That may lead the run astray, so the number of such keys starts small, and grows with each miss.
+    A miss is a key that `Workspace.load` cannot supply. The first one ends its run, as it is usually the only one.
+    Later, a key without a local copy counts as absent. That may lead the run astray, so the number of such keys starts
+    small, and grows with each miss.
     """
 
     def __init__(self, workspace: Workspace, misses: int) -> None:
@@ -41,7 +42,7 @@ class Lookahead:
         """Return the session for a command on these keys, or None if the command must fail and wait for the next
         run."""
         workspace = self._workspace
-        missing = [key for key in keys if key not in workspace.reads]
+        missing = [key for key in keys if key not in workspace.reads and (self.has_missed or not workspace.load(key))]
         if not missing:
             return session
         if self.has_missed and not self._may_request(session, missing):

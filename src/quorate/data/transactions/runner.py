@@ -298,8 +298,16 @@ class _Batch:
         expiries = [(found.collection or found.siblings[-1]).expiry_ms for found in reads.values() if found.found]
         now_ms = min([database.clock.wall_ms(), *[expiry_ms - 1 for expiry_ms in expiries if expiry_ms]])
         workspace = Workspace(self._session.store, reads, self._listings, now_ms, database.workspaces, fetched)
-        workspace.watched = self._watched
+        workspace.watched, workspace.load = self._watched, partial(self._load, reads)
         return workspace
+
+    def _load(self, reads: dict[Key, GetResult], key: Key) -> bool:
+        found = self._attempts.read_immediately(key, len(self._keys) + 1, self._is_contended(key))
+        if found is None or key in self._keys or self._held_bytes + size_of(found) > limits.COMMAND_BYTES_MAX:
+            return False
+        reads[key] = self._counted(found)
+        self._keys.append(key)
+        return True
 
     async def _run_bodies(self, workspace: Workspace) -> list[Any]:
         """If the bodies would block the node for too long, the last ones move to a new batch."""

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
+from quorate.base.keyspace import key_hash
 from quorate.base.limits import CHANGES_PER_STEP_MAX, PAGE_FANOUT
 from quorate.base.steps import Divided, finished
 from quorate.data.failures import Failed
@@ -40,7 +41,7 @@ from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult, HistoryBounds, KeysPage, KeysRequest, KeyStore
 from quorate.node.transactions.protocol import Transactions
 from quorate.node.versions.contexts import context_of
-from quorate.node.versions.results import record_of
+from quorate.node.versions.results import got, record_of
 from quorate.node.versions.write_rules import Rules
 
 Lister = Callable[[], Awaitable[list[bytes]]]
@@ -109,6 +110,8 @@ class Workspace:
         write."""
         self.reads = reads
         self.watched: Iterable[Key] = ()
+        self.load: Callable[[Key], bool] = lambda _: False
+        """Tries to add a key to `reads` without waiting, which saves a rerun. Returns whether it has."""
         self.missing_keys: dict[Key, None] = {}
         """Keys that were used but not read. The runner reads them, and starts again."""
         self.missing_listings: dict[Hashable, Lister] = {}
@@ -317,8 +320,8 @@ class Workspace:
             return _disk_failed(error)
 
     def _get(self, draft: Draft, request: GetRequest) -> Any:
-        found = self._value_of(request, draft.record).apply(request)
-        if draft.element_list is not None and isinstance(found, GetResult) and found.collection is not None:
+        found = got(draft.record, key_hash(request.key), self._now_ms)
+        if draft.element_list is not None and found.collection is not None:
             return replace(found, collection=replace(found.collection, elements=draft.element_list.as_tuple()))
         return found
 

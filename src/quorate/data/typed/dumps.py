@@ -30,11 +30,16 @@ async def dump(session: Session, key: Key) -> bytes | None:
     value = strings.latest(session.store, siblings_of(await paged_reads.get_whole(session, key)))
     if value is None:
         return None
-    body = b"%b%b\n%b" % (_MAGIC, value.content_type.encode(), value.value)
-    if len(body) + _CHECKSUM_BYTES > session.database.value_bytes_max:
+    body = payload(value.content_type.encode(), value.value)
+    if len(body) > session.database.value_bytes_max:
         raise CallerError(
             f"use COPY or `quorate export`: RESTORE takes at most {session.database.value_bytes_max} bytes"
         )
+    return body
+
+
+def payload(content_type: bytes, value: bytes) -> bytes:
+    body = b"%b%b\n%b" % (_MAGIC, content_type, value)
     return body + xxh3_64_digest(body)
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.databases import FUNCTIONS
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
@@ -78,7 +79,8 @@ class BucketEpochChanges:
         """Empty buckets for a client, as described for `node.store.ClusterAdmin.flush_buckets`."""
 
         def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
-            return present.bucket_epochs.flushed(buckets, version, _spared(present, buckets))
+            functions = [FUNCTIONS] if FUNCTIONS in present.buckets.buckets else []
+            return present.bucket_epochs.flushed(buckets, version, _spared(present, buckets) + functions)
 
         async def everywhere() -> Admin | Failure:
             if missing := await self._away():

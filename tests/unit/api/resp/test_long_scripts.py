@@ -13,6 +13,7 @@ from quorate.api.resp.scripting.calls import ScriptCalls
 from quorate.api.resp.scripting.scripts import Scripts
 from quorate.base import limits
 from quorate.data.transactions import lookahead
+from quorate.data.transactions.attempts import Attempts
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 
@@ -119,6 +120,19 @@ def test_many_undeclared_keys_take_few_runs(nodes: int) -> None:
     assert answer(client, "EVAL", "for n = 1, 200 do redis.call('SET', 'k' .. n, n) end return 1", 0) == 1
     assert database.workspaces < 15
     assert answer(client, "MGET", "k1", "k200") == [b"1", b"200"]
+
+
+def test_a_few_undeclared_keys_need_no_rerun_unless_the_local_copy_is_stale() -> None:
+    clients = Clients(3)
+    client, database = clients.client(), clients.servers[1].database
+    read, add = "return redis.call('GET', 'job')", "return redis.call('INCR', 'job')"
+    assert (answer(client, "EVAL", add, 1, "queue"), database.workspaces) == (1, 1)
+    for script, wanted in ((read, b"2"), (add, 4)):
+        clients.cluster.isolate(1)
+        answer(clients.client(2), "INCR", "job")
+        clients.cluster.heal()
+        clients.cluster.world.run(1_000)
+        assert answer(client, "EVAL", script, 0) == wanted
 
 
 @pytest.mark.parametrize("astray", ["redis.call('GET', 'plain:k')", "for n = 1, 1e9 do redis.call('GET', n) end"])
@@ -229,6 +243,8 @@ def test_guesses_take_no_more_memory_than_reads(monkeypatch: pytest.MonkeyPatch)
     client, guessed, read_speculatively = Clients().client(), [], lookahead.Lookahead._read_speculatively
     client.together(*[("SET", f"k{number}", "x" * 1_000) for number in range(100)])
     monkeypatch.setattr(limits, "COMMAND_BYTES_MAX", 10_000)
+    assert "use fewer" in answer(client, "EVAL", "for n = 0, 49 do redis.call('STRLEN', 'k' .. n) end", 0)
+    monkeypatch.setattr(Attempts, "read_immediately", lambda *given: None)
     monkeypatch.setattr(
         lookahead.Lookahead, "_read_speculatively", lambda *given: guessed.append(1) or read_speculatively(*given)
     )

@@ -165,3 +165,32 @@ def test_a_user_without_rights_cannot_change_the_cache():
     for command in [("SCRIPT", "LOAD", "return 2"), ("EVAL_RO", "return 2", 0), ("SCRIPT", "FLUSH")]:
         assert nobody.call(*command).startswith("NOPERM")
     assert admin.call("SCRIPT", "EXISTS", kept, hashlib.sha1(b"return 2").hexdigest()) == [1, 0]
+
+
+def test_runaway_recursion_is_reported_at_the_line_of_the_script():
+    error = Clients().client().call("EVAL", "\nlocal function f() return 1 + f() end return f()", 0)
+    assert error.startswith("ERR user_script:2: ") and "overflow" in error
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "local t = {('x'):rep(2^16)} for n = 2, 1000 do t[n] = t[1] end return cjson.encode(t)",
+        "local t = {('x'):rep(2^16)} for n = 2, 1000 do t[n] = t[1] end return cmsgpack.pack(unpack(t))",
+        "return cjson.decode('[' .. ('{},'):rep(30000) .. '1]')",
+        "return cmsgpack.unpack('\\220\\255\\255' .. ('\\144'):rep(65535))",
+    ],
+)
+def test_a_conversion_that_does_not_fit_ends_only_the_script(small_state, body):
+    assert small_state.run(small_state.compile(body.encode()), NOTHING, reply)[:2] == (False, b"ERR not enough memory")
+
+
+@pytest.mark.parametrize("convert", ["cjson.encode(t)", "cmsgpack.pack(t)", "cjson.decode(ARGV[1])"])
+def test_a_long_conversion_is_interrupted(convert, monkeypatch):
+    state, ticks = sandbox.LuaSandbox(), count()
+    script = state.compile(
+        b"local t = {} for _ = 1, 14 do t = {t, t, t, t} end pcall(function() %b end)" % convert.encode()
+    )
+    monkeypatch.setattr(sandbox, "thread_time", lambda: next(ticks) * 0.001)
+    given = NOTHING._replace(arguments=[b"[%b]" % b",".join([b"[1]"] * 100_000)])
+    assert state.run(script, given, reply)[:2] == (False, state.LATE)

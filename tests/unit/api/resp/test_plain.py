@@ -184,7 +184,6 @@ def test_what_cannot_be_honoured_is_refused(arguments: list[str], message: str) 
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
-        ("FCALL", "use EVAL"),
         ("WAIT", "KV.PUT with W"),
         ("MIGRATE", "quorate export"),
         ("MSETEX", "use SET for each"),

@@ -15,6 +15,7 @@ from quorate.api.resp.commands import (
     cluster,
     connection,
     expiry,
+    functions,
     generic,
     hashes,
     hyperloglogs,
@@ -32,7 +33,8 @@ from quorate.api.resp.commands import (
 )
 
 _ON_DATA = (strings, bitmaps, hashes, sets, zsets, lists, blocking, streams, hyperloglogs, expiry, generic, all_keys)
-_MODULES = (native, *_ON_DATA, clients, cluster, connection, transactions, scripts, pubsub, introspection, info)
+_ON_SCRIPTS = (scripts, functions)
+_MODULES = (native, *_ON_DATA, clients, cluster, connection, transactions, *_ON_SCRIPTS, pubsub, introspection, info)
 
 
 def _table(commands: list[Command]) -> dict[bytes, Command]:

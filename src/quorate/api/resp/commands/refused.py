@@ -8,7 +8,6 @@ from __future__ import annotations
 from quorate.api.resp import replies
 
 _GROUPS: dict[str, str] = {
-    "there are no functions; use EVAL with a script": "FUNCTION FCALL FCALL_RO",
     "every write already waits for w replicas; use KV.PUT with W to wait for more": "WAIT",
     "in a bucket with durability=fsync, every write already waits for the disks": "WAITAOF",
     "use SET for each key, inside MULTI if they must change together": "MSETEX",

@@ -1,4 +1,4 @@
-"""EVAL, EVALSHA and SCRIPT: Lua scripts on keys of `conflicts=none` buckets.
+"""EVAL, EVALSHA, FCALL and SCRIPT: Lua scripts on keys of `conflicts=none` buckets.
 
 A script is the body of a transaction (`data.transactions`). It may run several times, and only the last run counts.
 """
@@ -23,8 +23,9 @@ _GROUP: Final = "scripting"
 _MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")
 
 
-def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
+def _evaluate(name: str, read_only: bool) -> DataCommand:
     """Build a variant of `EVAL script numkeys [key …] [argument …]`."""
+    by_digest, is_function = "sha" in name, "fcall" in name
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         scripts = call.connection.server.scripts
@@ -36,12 +37,19 @@ def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
         names, others = arguments[3 : 3 + count], arguments[3 + count :]
         keys = [call.key(name) for name in names]
         require_no_conflicts(call.store, keys, "scripts need")
-        digest = arguments[1].lower() if by_digest else await _load(call, arguments[1])
-        source = scripts.body_of(digest) if by_digest else arguments[1]
-        if source is None:
-            return _MISSING
-        invocation = Invocation(names, others, call.resp3, call.database.random())
-        only_reads = read_only or b"no-writes" in flags_of(source)
+        invocation, source = Invocation(names, others, call.resp3, call.database.random()), None
+        if is_function:
+            function, digest, source = await call.connection.server.libraries.function(arguments[1])
+            scripts.receive(source, digest)
+            invocation, only_reads = invocation._replace(function=function.name.encode()), "no-writes" in function.flags
+            if read_only and not only_reads:
+                raise CallerError("Can not execute a script with write flag using *_ro command.")
+        else:
+            digest = arguments[1].lower() if by_digest else await _load(call, arguments[1])
+            source = scripts.body_of(digest) if by_digest else arguments[1]
+            if source is None:
+                return _MISSING
+            only_reads = read_only or b"no-writes" in flags_of(source)
         return await until_known(call, keys, _Runs(digest, source, invocation, only_reads).run)
 
     return run
@@ -113,14 +121,19 @@ async def _script(call: Call, arguments: list[bytes]) -> bytes:
         scripts.clear()
         return replies.OK
     if action == b"KILL" and not rest:
-        killed = [one.kill(call.account) for one in scripts.long_runs if isinstance(one, ScriptCalls)]
-        return replies.OK if any(killed) else replies.error("NOTBUSY", "No scripts in execution right now.")
+        return kill(call)
     raise CallerError("use SCRIPT LOAD script, SCRIPT EXISTS sha1 …, SCRIPT FLUSH or SCRIPT KILL")
+
+
+def kill(call: Call) -> bytes:
+    running = call.connection.server.scripts.long_runs
+    killed = [one.kill(call.account) for one in running if isinstance(one, ScriptCalls)]
+    return replies.OK if any(killed) else replies.error("NOTBUSY", "No scripts in execution right now.")
 
 
 def _evaluating(name: str, summary: str, read_only: bool) -> Command:
     flags = (*(READ if read_only else WRITE), "noscript")
-    run = _evaluate("sha" in name, read_only)
+    run = _evaluate(name, read_only)
     return on_keys(name, run, 3, ANY_NUMBER, summary, flags, _GROUP, (3, 3, 1), count_at=2)
 
 
@@ -129,6 +142,8 @@ COMMANDS = [
     _evaluating("evalsha", "Run a Lua script that was sent before", read_only=False),
     _evaluating("eval_ro", "Run a Lua script that only reads", read_only=True),
     _evaluating("evalsha_ro", "Run a Lua script that only reads and was sent before", read_only=True),
+    _evaluating("fcall", "Run a function of a library", read_only=False),
+    _evaluating("fcall_ro", "Run a function that only reads", read_only=True),
     Command(
         "script", handler_of(_script), 2, ANY_NUMBER, "Load, flush or kill Lua scripts", ("noscript",), group=_GROUP
     ),

@@ -23,7 +23,7 @@ from quorate.data.failures import Failed
 
 CHANNEL: Final = b"\0script"
 """The channel on which nodes publish new scripts. A client that publishes there only loads a script."""
-_FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
+FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 _FIRST_LINE_BYTES_MAX: Final = 1024
 _OWN_PLACE: Final = re.compile(r"^(?:sandbox|bounds|bytes|codecs|patterns|random|replies|struct):\d+:")
 """The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
@@ -50,7 +50,7 @@ def flags_of(body: bytes) -> list[bytes]:
             raise CallerError(f"Unknown lua shebang option: {replies.shown(option)}")
         flags += [flag for flag in option.removeprefix(b"flags=").split(b",") if flag]
     for flag in flags:
-        if flag not in _FLAGS:
+        if flag not in FLAGS:
             raise CallerError(f"Unexpected flag in script shebang: {replies.shown(flag)}")
     return flags
 
@@ -79,7 +79,7 @@ class Scripts:
 
     def add(self, body: bytes) -> tuple[bytes, bool]:
         """Store a script without compiling it. Returns its SHA-1, and whether it is new. Raises `CallerError`."""
-        digest = _digest_of(body)
+        digest = digest_of(body)
         new = digest not in self._bodies
         if new:
             flags_of(body)
@@ -95,10 +95,20 @@ class Scripts:
             self._forget(digest)
             raise
 
-    def receive(self, body: bytes) -> None:
-        """Store a script that another node has published."""
-        if len(body) <= limits.SCRIPTS_BYTES_MAX and (digest := _digest_of(body)) not in self._bodies:
+    def receive(self, body: bytes, digest: bytes = b"") -> None:
+        """Store a script that another node has published, or a library under the id `digest`."""
+        if len(body) <= limits.SCRIPTS_BYTES_MAX and (digest := digest or digest_of(body)) not in self._bodies:
             self._keep(digest, body)
+
+    def list_functions(self, code: bytes) -> bytes:
+        """Return the reply of `LuaSandbox.list_functions` for a library's code. Raises `CallerError`."""
+        library = self._compiled(b"", code)
+        assert self._sandbox is not None, "it has compiled the library"
+        done, reply, _ = self._sandbox.list_functions(library)
+        if not done:
+            reason = reply.decode(errors="replace").removeprefix("ERR ").replace("user_script", "user_function")
+            raise CallerError(f"Error registering functions: {reason}")
+        return reply
 
     def clear(self) -> None:
         self._bodies.clear()
@@ -160,7 +170,7 @@ class Scripts:
         self._functions.pop(digest, None)
 
 
-def _digest_of(body: bytes) -> bytes:
+def digest_of(body: bytes) -> bytes:
     return hashlib.sha1(body, usedforsecurity=False).hexdigest().encode()
 
 

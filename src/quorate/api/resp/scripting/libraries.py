@@ -1,0 +1,144 @@
+"""Stores the libraries of FUNCTION LOAD, as the fields of one hash in a `conflicts=none` bucket of their own.
+
+So they are replicated and backed up like all keys, and the rights to that bucket decide who may read and change them.
+A node uses its copy for `_LEASE_MS`, and a change waits that long before it replies. No later call runs the old code.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Any, Final
+
+import hiredis
+import msgspec
+
+from quorate.api.resp import replies
+from quorate.api.resp.scripting.scripts import FLAGS, Scripts, digest_of
+from quorate.base.databases import FUNCTIONS
+from quorate.base.errors import CallerError
+from quorate.base.limits import MIB, SCRIPTS_BYTES_MAX
+from quorate.data.database import Database
+from quorate.data.session import Session
+from quorate.data.tables.catalog import Catalog
+from quorate.data.transactions.runner import atomically
+from quorate.data.ttls import NEVER
+from quorate.data.types import elements, hashes
+from quorate.dynamo.versions.record import Context
+from quorate.node.crdt.elements import HASH
+from quorate.node.store import Store
+
+_KEY: Final = (FUNCTIONS, b"libraries")
+_LEASE_MS: Final = 100
+_NAME: Final = re.compile(rb"\w{1,256}")
+_NAME_RULE: Final = "can only contain letters, numbers, or underscores(_) and must be at least one character long"
+
+
+class Function(msgspec.Struct, frozen=True):
+    name: str
+    description: bytes | None
+    flags: list[str]
+
+
+class Library(msgspec.Struct, frozen=True):
+    """The value of one field, as JSON. This is a stored format."""
+
+    name: str
+    code: bytes
+    functions: list[Function]
+
+
+_decode: Final = msgspec.json.Decoder(Library).decode
+
+
+def compiled(scripts: Scripts, code: bytes) -> Library:
+    """Run a library's code to learn its functions. Raises `CallerError`."""
+    if not code.startswith(b"#!"):
+        raise CallerError("Missing library metadata")
+    engine, *options = code.partition(b"\n")[0][:1024].split()
+    if engine.lower() != b"#!lua":
+        raise CallerError(f"Engine '{replies.shown(engine[2:])}' not found")
+    if len(options) != 1 or not options[0].startswith(b"name="):
+        raise CallerError("Library name was not given, or other metadata was; begin with `#!lua name=mylib`")
+    name = options[0].removeprefix(b"name=")
+    if not _NAME.fullmatch(name):
+        raise CallerError(f"Library names {_NAME_RULE}")
+    reader = hiredis.Reader()
+    reader.feed(scripts.list_functions(code))
+    functions = [_function(*one) for one in reader.gets()]
+    if not functions:
+        raise CallerError("No functions registered")
+    if len({one.name.lower() for one in functions}) < len(functions):
+        raise CallerError("Function already exists in the library")
+    return Library(name.decode(), code, functions)
+
+
+def _function(name: bytes, description: Any, flags: Any) -> Function:
+    if not _NAME.fullmatch(name):
+        raise CallerError(f"Function names {_NAME_RULE}")
+    if not isinstance(description, bytes | None):
+        raise CallerError("description argument given to redis.register_function must be a string")
+    if not isinstance(flags, list) or not all(flag in FLAGS for flag in flags):
+        raise CallerError(f"unknown flag given; flags is a table with any of {b', '.join(FLAGS).decode()}")
+    return Function(name.decode(), description, [flag.decode() for flag in FLAGS if flag in flags])
+
+
+class Libraries:
+    """One node's access to the libraries, with its copy of them."""
+
+    def __init__(self, store: Store, database: Database) -> None:
+        self._store, self._database = store, database
+        self._read_ms = -inf
+        self._version: Context | None = None
+        self._functions: dict[bytes, tuple[Function, bytes, bytes]] = {}
+
+    async def function(self, name: bytes) -> tuple[Function, bytes, bytes]:
+        """Return a function, its library's id in the cache of scripts, and that code. Any user may call functions."""
+        read_ms = self._database.clock.monotonic_ms()
+        if read_ms - self._read_ms >= _LEASE_MS:
+            session = Session(self._database)
+            version, functions = (await session.get(_KEY)).context, self._functions
+            if version != self._version:
+                functions = {}
+                for library in await read(session):
+                    digest = b"FUNCTION " + digest_of(library.code)  # EVALSHA looks only for lower case.
+                    functions |= {one.name.lower().encode(): (one, digest, library.code) for one in library.functions}
+            if read_ms >= self._read_ms:
+                self._read_ms, self._version, self._functions = read_ms, version, functions
+        if name.lower() not in self._functions:
+            raise CallerError("Function not found")
+        return self._functions[name.lower()]
+
+    async def change(self, session: Session, change: Callable[[Sequence[Library]], list[Library]] | None) -> None:
+        """Replace the libraries by the result of `change`, which may run several times. None deletes them all."""
+
+        async def body(inside: Session) -> None:
+            before = [] if change is None else await read(inside)
+            after = [] if change is None else _checked(change(before))
+            if not after or sorted(after, key=lambda one: one.name) != before:
+                fields: list[elements.Member] = [(one.name.encode(), msgspec.json.encode(one)) for one in after]
+                await elements.replace(inside, _KEY, HASH, fields, NEVER)
+
+        await Catalog(self._store).prepare_bucket(session, FUNCTIONS)
+        await atomically(session, [_KEY], body)
+        await session.pause(_LEASE_MS)
+
+
+async def read(session: Session) -> list[Library]:
+    """Return all libraries, ordered by name."""
+    try:
+        return [_decode(value) for _, value in await hashes.items(session, _KEY)]
+    except msgspec.DecodeError:
+        raise CallerError(f"{FUNCTIONS.decode()}:libraries holds other data; run FUNCTION FLUSH") from None
+
+
+def _checked(libraries: list[Library]) -> list[Library]:
+    if sum([len(one.code) for one in libraries]) > SCRIPTS_BYTES_MAX:
+        raise CallerError(f"all libraries together have at most {SCRIPTS_BYTES_MAX // MIB} MiB")
+    names: set[str] = set()
+    for function in [function for library in libraries for function in library.functions]:
+        if function.name.lower() in names:
+            raise CallerError(f"Function {function.name} already exists")
+        names.add(function.name.lower())
+    return libraries

@@ -1,0 +1,102 @@
+"""Libraries are stored in the cluster, where every node finds their latest code."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.api.resp.scripting import sandbox
+from quorate.data import listing
+from quorate.dynamo.ring.buckets import BucketProperties
+from tests.unit.cluster_client import server_of
+from tests.unit.isolated_sessions import Client, Clients
+from tests.unit.user_examples import PASSWORD, user
+
+
+def library(body: str, name: str = "shop") -> str:
+    return f"#!lua name={name}\nredis.register_function('{name}', function(keys, args) {body} end)"
+
+
+def answer(client: Client, *command: object) -> object:
+    """Return the reply as soon as it arrives."""
+    client.send(command)
+    return next(found for _ in range(5_000) for found in client.replies(2))
+
+
+def test_no_node_runs_the_old_code_after_a_change_has_replied():
+    clients = Clients(4)
+    first, last = clients.client(1), clients.client(4)
+    for version in range(3):
+        first.send(("FUNCTION", "LOAD", "REPLACE", library(f"return {version}")))
+        while not first.replies(1):
+            answer(last, "FCALL", "shop", 0)
+        assert answer(last, "FCALL", "shop", 0) == version
+    assert answer(first, "FUNCTION", "DELETE", "shop") == b"OK"
+    assert answer(last, "FCALL", "shop", 0) == "ERR Function not found"
+
+
+def test_libraries_survive_a_restart_whatever_the_default_bucket_is():
+    clients = Clients(defaults=BucketProperties(1, 1, 1, ttl=1))
+    assert answer(clients.client(), "FUNCTION", "LOAD", library("return args[1]")) == b"shop"
+    clients.cluster.world.run(2_000)
+    clients.cluster.kill(1)
+    clients.cluster.boot(1)
+    clients.cluster.world.run(1_000)
+    clients.servers[1] = server_of(clients.cluster, 1)
+    assert answer(clients.client(), "FCALL", "shop", 0, "back") == b"back"
+
+
+@pytest.mark.parametrize("drops_buckets", [False, True])
+def test_libraries_are_not_among_the_keys(drops_buckets, monkeypatch):
+    monkeypatch.setattr(listing, "DROPPED_KEYS_MIN", 1 if drops_buckets else 1_000)
+    client = Clients().client()
+    answer(client, "FUNCTION", "LOAD", library("return redis.call('INCR', keys[1])"))
+    assert client.together(("MULTI",), ("FCALL", "shop", 1, "n"), ("INCR", "n"), ("EXEC",))[-1] == [1, 2]
+    assert client.together(("KEYS", "*"), ("DBSIZE",), ("FLUSHALL",), ("SCRIPT", "FLUSH"))[:2] == [[b"n"], 1]
+    client.replies(1_000)
+    assert answer(client, "FCALL", "shop", 1, "n") == 1
+
+
+def test_changes_need_the_right_to_their_bucket_and_calls_have_the_rights_of_the_caller():
+    clients = Clients()
+    clients.servers[1].logins.renew({"app": user(write=("carts",)), "dev": user(write=("redis-functions",))})
+    app, dev = clients.client(), clients.client()
+    app.call("AUTH", "app", PASSWORD)
+    dev.call("AUTH", "dev", PASSWORD)
+    code = library("return redis.call('INCR', args[1])")
+    assert answer(dev, "FUNCTION", "LOAD", code) == b"shop"
+    for command in [("LOAD", "REPLACE", code), ("DELETE", "shop"), ("FLUSH",), ("DUMP",), ("LIST", "WITHCODE")]:
+        assert app.call("FUNCTION", *command).startswith("NOPERM")
+    assert app.call("FCALL", "shop", 0, "carts:n") == 1
+    assert app.call("FCALL", "shop", 0, "other:n").startswith("NOPERM")
+
+
+def test_a_dump_moves_to_another_cluster():
+    source, target = Clients().client(), Clients().client()
+    answer(source, "FUNCTION", "LOAD", library("return '\xe9'").encode("latin-1"))
+    answer(target, "FUNCTION", "LOAD", library("return 2", "other"))
+    payload = source.call("FUNCTION", "DUMP")
+    assert answer(target, "FUNCTION", "RESTORE", payload) == b"OK"
+    assert "already exists" in answer(target, "FUNCTION", "RESTORE", payload)
+    assert answer(target, "FUNCTION", "RESTORE", payload, "REPLACE") == b"OK"
+    assert [target.call("FCALL", name, 0) for name in ("shop", "other")] == [b"\xe9", 2]
+    assert answer(target, "FUNCTION", "RESTORE", payload, "FLUSH") == b"OK"
+    assert target.call("FUNCTION", "LIST", "WITHCODE") == source.call("FUNCTION", "LIST", "WITHCODE")
+    target.call("SET", "k", "[]")
+    for wrong in (payload[:-1], target.call("DUMP", "k")):
+        assert answer(target, "FUNCTION", "RESTORE", wrong, "FLUSH").startswith("ERR")
+
+
+def test_other_data_in_the_key_is_reported_and_can_be_flushed():
+    client = Clients().client()
+    client.call("HSET", "redis-functions:libraries", "f", "v")
+    assert "FUNCTION FLUSH" in client.call("FCALL", "shop", 0)
+    assert answer(client, "FUNCTION", "FLUSH") == b"OK"
+    assert client.call("FUNCTION", "LIST") == []
+
+
+def test_loading_has_a_time_limit_and_a_long_function_runs_in_steps(monkeypatch):
+    monkeypatch.setattr(sandbox, "SCRIPT_LOAD_MS_MAX", 20)
+    client = Clients().client()
+    assert "too long" in answer(client, "FUNCTION", "LOAD", "#!lua name=shop\nwhile true do end")
+    answer(client, "FUNCTION", "LOAD", library("for _ = 1, 1100000 do end return redis.call('INCR', keys[1])"))
+    assert answer(client, "FCALL", "shop", 1, "n") == 1
