@@ -11,7 +11,7 @@ from typing import Any
 from quorate.base.errors import PeerError
 from quorate.net.checks import Checks
 from quorate.net.messages import PeerMessage
-from quorate.net.requests import Operation
+from quorate.net.requests import BLOCK_MASK, IdBlock, Operation
 
 Handler = Callable[[int, Any, float], None]
 """Called with the sender's number, the message, and the milliseconds that the message spent in transit."""
@@ -85,12 +85,15 @@ class Dispatch:
     def on_reply(self, member: int, message: Any, age_ms: float) -> None:
         """Pass a reply to the operation that waits for it. A reply to a finished operation is dropped."""
         operation: Any = self._pending.get(message.id)
-        if operation is not None:
-            if type(message) not in operation.reply_kinds:
-                raise PeerError(f"a {type(message).__name__} came where another reply belongs")
-            self.replier = member
-            self.reply_age_ms = age_ms
-            operation.on_reply(member, message)
+        if operation is None:
+            operation = self._pending.get(message.id & ~BLOCK_MASK)
+            if not issubclass(type(operation), IdBlock):
+                return
+        if type(message) not in operation.reply_kinds:
+            raise PeerError(f"a {type(message).__name__} came where another reply belongs")
+        self.replier = member
+        self.reply_age_ms = age_ms
+        operation.on_reply(member, message)
 
 
 def ignoring_age(handler: Callable[[int, Any], object]) -> Handler:

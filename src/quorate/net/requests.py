@@ -22,6 +22,7 @@ STALL_TICKS: Final = 15
 """If the timer skips more ticks than this, the node has stalled."""
 AGED_TICKS: Final = 2
 """`RequestTable.aged` yields the operations that have been open for this many ticks. Most finish sooner."""
+BLOCK_MASK: Final = 127
 
 
 class Operation(Protocol):
@@ -47,6 +48,10 @@ class Operation(Protocol):
     def on_silent(self, member: int) -> None:
         """Called when `member` has stopped responding, so that the operation can ask another replica."""
         ...
+
+
+class IdBlock:
+    """An operation that also gets the replies to the `BLOCK_MASK` ids after its own, whose low bits are 0."""
 
 
 def _nothing(now_ms: float, late_ms: float) -> None:
@@ -86,19 +91,21 @@ class RequestTable:
 
     def open(self, operation: Operation, remind_ms: float) -> int:
         """Add `operation`, and return its request id. Its `on_time` is called after `remind_ms`."""
-        self._next_id = number = self._next_id + 1
-        self.pending[number] = operation
+        number = self.add(operation)
         self.remind(number, remind_ms)
         return number
 
-    def open_batch(self, batch: Operation, count: int, remind_ms: float) -> int:
-        """Add `batch` as `open` does, and also reserve the next `count` request ids for it."""
-        number = self.open(batch, remind_ms)
-        slot = self._slot(remind_ms)
-        for _ in range(count):
-            self._next_id = following = self._next_id + 1
-            self.pending[following] = batch
-            slot.append(following)
+    def add(self, operation: Operation) -> int:
+        """Like `open`, but the caller sets the timer."""
+        self._next_id = number = self._next_id + 1
+        self.pending[number] = operation
+        return number
+
+    def add_block(self, operation: Operation) -> int:
+        """Like `add`, for an `IdBlock`."""
+        self._next_id |= BLOCK_MASK
+        number = self.add(operation)
+        self._next_id |= BLOCK_MASK
         return number
 
     def operations(self, numbers: list[int]) -> Iterator[Operation]:
@@ -118,9 +125,10 @@ class RequestTable:
 
     def remind(self, number: int, delay_ms: float) -> None:
         """Call `on_time` of operation `number` after `delay_ms`, if it is still open."""
-        self._slot(delay_ms).append(number)
+        self.slot(delay_ms).append(number)
 
-    def _slot(self, delay_ms: float) -> list[int]:
+    def slot(self, delay_ms: float) -> list[int]:
+        """The ids that are due after `delay_ms`. More may be appended until the last of them has been called."""
         if not self._running:
             self._running = True
             self._started_ms = self._clock.monotonic_ms()
@@ -137,8 +145,12 @@ class RequestTable:
             del self.pending[number]
 
     def on_disconnected(self, member: int) -> None:
+        self.report_loss(member, list(self.pending))
+
+    def report_loss(self, member: int, numbers: list[int]) -> None:
+        """Call `on_disconnected` of the operations `numbers`."""
         failure: Exception | None = None
-        for operation in self.operations(list(self.pending)):
+        for operation in self.operations(numbers):
             try:
                 operation.on_disconnected(member)
             except Exception as error:

@@ -1,47 +1,62 @@
-"""A *batch*: the gets, or the puts, of one iteration of the event loop that go to the same replicas.
+"""A *batch*: the gets, or the puts, that one iteration of the event loop sends to one peer.
 
-A batch handles only the usual case, in which the replicas confirm all requests in time. In any other case a request is
-*separated*: it continues as its own `GetOperation` or `PutOperation`, from the state that it has reached. So hedges,
-fallbacks, hints and repair stay in those classes. Restarting the request would not work: on a busy key, later puts
-would overtake each restarted one.
+A put is in one batch for each of its other replicas. So the number of messages grows with the peers, and not with the
+preference lists, of which there are many more.
 
-The *request table* routes replies to operations by id. Request i has the id `id + 1 + i`, and a replica uses that id
-for any answer but a plain confirmation. The batch precedes its requests in the table. So if a timer or a disconnection
-makes it separate them, the table then notifies the new operations too.
+Batches handle only the usual case, in which the replicas confirm a request in time. In any other case the request is
+*separated*: it continues as its own `GetOperation` or `PutOperation`, from the state that it has reached, and its
+batches pass their replies on to that operation. So hedges, fallbacks, hints and repair stay in those classes.
+Restarting the request would not work: on a busy key, later puts would overtake each restarted one.
+
+Request i of a batch has the id `id + 1 + i`. The peer uses that id for any answer but a plain confirmation.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar, Final
+
+from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
 from quorate.dynamo.quorum.jobs import Job
 from quorate.dynamo.quorum.messages import Conflict, ReadReply, WriteReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.net.messages import PeerMessage, Status
-from quorate.node.batches.messages import ReadBatchReply, WriteBatchReply
+from quorate.net.requests import IdBlock
+from quorate.node.batches.messages import BATCH_REQUESTS_MAX, ReadBatchReply, WriteBatchReply
 from quorate.node.context import NodeContext
 
 _OK: Final = int(Status.OK)
 
 
 class Batched:
-    """One request in a batch."""
+    """One request, in one or several batches."""
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: Job, quorum: int) -> None:
         self.job = job
-        self.key = job.key
+        self.lacking = quorum - 1
+        """How many more peers must confirm the request before its client gets the reply."""
+        self.is_waiting = True
+        """True until the client has its reply, or the request is separated."""
         self.weight = 0
         """This request's weight in the latency statistics, which measure only a sample (`RequestOutcomes.weight`)."""
-        self.is_separate = False
+        self.number = 0
+        """The id of the request's own operation, or 0 if it has not been separated."""
 
-    def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
-        """Create the operation of this request, and put it into the request table under `number`."""
+    def on_confirmed(self, node: NodeContext, member: int) -> None:
+        self.lacking -= 1
+
+    def awaited(self) -> Sequence[int]:
+        """The peers that a request with a quorum has yet to hear from."""
+        return ()
+
+    def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
+        """Create the operation of this request, without a timer, and return its id."""
         raise NotImplementedError
 
-    def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
-        """Convert a status for the whole batch into the reply that this request's own operation expects."""
+    def as_reply(self, status: int) -> ReadReply | WriteReply:
+        """Convert a status for a whole batch into the reply that this request's own operation expects."""
         raise NotImplementedError
 
     def answer(self, node: NodeContext, now_ms: int) -> None:
@@ -49,112 +64,117 @@ class Batched:
         raise NotImplementedError
 
 
-class Batch:
-    """The base class of `GetBatch` and `PutBatch`: it collects the replicas' replies, and answers the clients."""
+class Batch(IdBlock):
+    """The base class of `GetBatch` and `PutBatch`: it handles the peer's replies, and answers the clients."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ReadBatchReply, WriteBatchReply, ReadReply, WriteReply, Conflict)
 
-    def __init__(self, node: NodeContext, read: bool, members: tuple[int, ...], needed: int) -> None:
-        """`members`: the other replicas to ask. `needed`: the quorum, which includes this node."""
+    def __init__(self, node: NodeContext, read: bool, member: int) -> None:
         self.node = node
         self.read = read
+        self.member = member
         self.version = node.view.version
-        self.needed = needed
-        self.awaited = list(members)
-        self.confirmed: list[int] = []
-        """The members that have confirmed every request that is still in the batch."""
-        self.answered = False
+        self.is_awaited = True
+        """True until `member` has answered the batch, or has disconnected."""
         self.requests: list[Batched] = []
-        self.separate_count = 0
+        self.admitted = 0
+        """The number of requests whose first batch this is."""
         self.outcomes = RequestOutcomes(node.parts, read, 0)
         self.id = 0
+        self._timer: list[int] = []
+        """The ids that are due when this batch is. A separated request keeps that time."""
 
-    def add(self, request: Batched) -> None:
-        load = self.node.load
-        load.in_flight += 1
-        request.weight = load.observation_weight(self.read)
+    def has_room(self) -> bool:
+        return len(self.requests) < BATCH_REQUESTS_MAX and self.version == self.node.view.version
+
+    def add(self, request: Batched, is_first: bool) -> None:
+        """`is_first` is False if `request` is already in another batch."""
+        if is_first:
+            load = self.node.load
+            load.in_flight += 1
+            self.admitted += 1
+            request.weight = load.observation_weight(self.read)
         self.outcomes.weight += request.weight
         self.requests.append(request)
 
-    def send(self, message: PeerMessage) -> None:
-        """Send `message` to the other replicas. Call this after registering the batch and doing the local reads or
-        writes."""
-        node = self.node
-        node.ports.count("requests_batched", len(self.requests))
-        self.confirmed.append(node.ports.number)
-        unreached = [member for member in self.awaited if not node.ports.transport.send(member, message)]
-        try:
-            self._advance()
-        finally:
-            for member in unreached:
-                self.on_disconnected(member)
-                for operation in node.peers.requests.operations(self.numbers()):
-                    operation.on_disconnected(member)
+    def open(self, patience_ms: float) -> None:
+        """Enter the request table. Requests that `member` has not confirmed after `patience_ms` are separated."""
+        table = self.node.peers.requests
+        self.id, self._timer = table.add_block(self), table.slot(patience_ms)
+        self._timer.append(self.id)
 
-    def numbers(self) -> list[int]:
-        """The ids of the batch's requests."""
-        return list(range(self.id + 1, self.id + 1 + len(self.requests)))
+    def send(self, message: PeerMessage) -> None:
+        """Send `message` to the peer. Call this after `open`, and after the local reads or writes."""
+        ports = self.node.ports
+        ports.count("requests_batched", self.admitted)
+        is_sent = ports.transport.send(self.member, message)
+        try:
+            self._answer()
+        finally:
+            if not is_sent:
+                self.on_disconnected(self.member)
 
     def on_reply(self, member: int, message: Any) -> None:
-        """Handle a reply to the whole batch, or the first reply to one of its requests. Raises `PeerError`."""
+        """Handle a reply to the whole batch, or to one of its requests. Raises `PeerError`."""
         number: int = message.id
-        dispatch = self.node.peers.dispatch
+        if member != self.member or number > self.id + len(self.requests):
+            return
         if number != self.id:
-            self._separate(number - self.id - 1)
-            dispatch.on_reply(member, message, dispatch.reply_age_ms)
-            return
-        if type(message) is not (ReadBatchReply if self.read else WriteBatchReply):
+            request = self.requests[number - self.id - 1]
+            if self.is_awaited:
+                self._separate(request)
+            self._pass_on(replace(message, id=request.number))
+        elif type(message) is not (ReadBatchReply if self.read else WriteBatchReply):
             raise PeerError(f"a {type(message).__name__} came where another reply belongs")
-        if member not in self.awaited:
-            return
-        status: int = message.status
-        apart: list[int] = message.apart
+        elif self.is_awaited:
+            self._on_batch_reply(message.status, message.apart)
+
+    def _on_batch_reply(self, status: int, apart: list[int]) -> None:
+        """The peer answers the requests at the positions `apart` individually. `status` applies to the others."""
         if apart and max(apart) >= len(self.requests):
             raise PeerError("a peer answered more requests than a batch has")
         for place in apart:
-            self._separate(place)
+            self._separate(self.requests[place])
         if status != _OK:
             self.separate_all()
-        self.awaited.remove(member)
-        self.confirmed.append(member)
-        if self.separate_count < len(self.requests):
-            self.outcomes.answered(member)
-        try:
-            self._advance()
-        finally:
-            if self.separate_count:
-                self._pass_on(member, status, apart)
-
-    def _pass_on(self, member: int, status: int, apart: list[int]) -> None:
-        """Pass `member`'s reply to the batch on to the separated requests, except those in `apart`, which it answers
-        individually."""
-        dispatch = self.node.peers.dispatch
+        self.is_awaited = False
+        if not apart:  # Otherwise stay until `on_time`, because the individual replies may come later.
+            self.node.peers.requests.close(self.id)
+        replies, has_confirmed = [], False
         for place, request in enumerate(self.requests):
-            if request.is_separate and place not in apart:
-                dispatch.on_reply(member, request.as_reply(self.id + 1 + place, status), dispatch.reply_age_ms)
+            if not request.number:
+                request.on_confirmed(self.node, self.member)
+                has_confirmed = True
+            elif place not in apart:
+                replies.append(request.as_reply(status))
+        if has_confirmed:
+            self.outcomes.answered(self.member)
+        try:
+            self._answer()
+        finally:
+            for reply in replies:
+                self._pass_on(reply)
 
-    def _advance(self) -> None:
-        """Answer the clients once there is a quorum, and close the batch once all replicas have answered."""
-        answers = not self.answered and len(self.confirmed) >= self.needed
-        requests = self.requests
-        if self.separate_count:
-            requests = [request for request in requests if not request.is_separate]
-        if not self.awaited:
-            self._close()
-        if answers and requests:
-            self._answer(requests)
+    def _pass_on(self, reply: PeerMessage) -> None:
+        dispatch = self.node.peers.dispatch
+        dispatch.on_reply(self.member, reply, dispatch.reply_age_ms)
 
-    def _answer(self, requests: list[Batched]) -> None:
-        """Reply to each of `requests`. If a callback raises, the others still get their replies."""
-        self.answered = True
-        node = self.node
+    def _answer(self) -> None:
+        """Reply to each request that has just reached its quorum. If a callback raises, the others still run."""
+        requests = [request for request in self.requests if request.is_waiting and request.lacking <= 0]
+        if not requests:
+            return
+        node, weight = self.node, 0
         load, clock = node.load, node.ports.clock
-        if self.outcomes.weight:
+        for request in requests:
+            request.is_waiting = False
+            weight += request.weight
+        if weight:
             now_ms = clock.monotonic_ms()
             latency_ms = now_ms - self.outcomes.started_ms
-            load.on_answered(latency_ms, now_ms, self.awaited)
+            load.on_answered(latency_ms, now_ms, requests[0].awaited())
             histogram = load.measures.get_latency if self.read else load.measures.put_latency
-            histogram.record(latency_ms, self.outcomes.weight)
+            histogram.record(latency_ms, weight)
             if self.read:
                 load.read_latency.observe(latency_ms)
         load.in_flight -= len(requests)
@@ -168,55 +188,44 @@ class Batch:
         if failure is not None:
             raise failure
 
-    def _close(self) -> None:
-        table = self.node.peers.requests
-        table.close(self.id)
-        for place, request in enumerate(self.requests):
-            if not request.is_separate:
-                table.close(self.id + 1 + place)
-                self.release(request)
+    def _separate(self, request: Batched) -> int:
+        """Return the id of the request's own operation, which is created if necessary."""
+        if not request.number:
+            if request.is_waiting:
+                request.is_waiting = False
+                self.node.load.in_flight -= 1  # The new operation will count the request itself.
+            self.node.ports.count("requests_separated")
+            request.number = request.separate(self, self.outcomes.split_off(request.weight))
+            self._timer.append(request.number)
+        return request.number
 
-    def release(self, request: Batched) -> None:
-        """Called when `request` leaves the batch or the batch ends, so that a subclass can stop counting its memory."""
-
-    def _separate(self, place: int) -> None:
-        request = self.requests[place]
-        if request.is_separate:
-            return
-        request.is_separate = True
-        self.separate_count += 1
-        self.release(request)
-        if not self.answered:
-            self.node.load.in_flight -= 1  # The new operation will count the request itself.
-        self.node.ports.count("requests_separated")
-        request.separate(self, self.id + 1 + place, self.outcomes.split_off(request.weight))
-
-    def separate_all(self) -> None:
-        if self.separate_count < len(self.requests):
-            for place in range(len(self.requests)):
-                self._separate(place)
+    def separate_all(self) -> list[int]:
+        """Separate the requests that are not separate yet, and return their new ids."""
+        return [self._separate(request) for request in self.requests if not request.number]
 
     def on_time(self) -> None:
-        """Separate all requests, because a replica is slow. The batch stays open until they end, to pass late replies
-        on to them."""
-        self.separate_all()
+        """Separate all requests if the peer is slow. The batch stays open until they end, to pass late replies on."""
+        if self.is_awaited:
+            self.separate_all()
         table = self.node.peers.requests
-        if any(number in table.pending for number in self.numbers()):
+        if any(request.number in table.pending for request in self.requests):
             table.remind(self.id, self.node.ports.options.retry_ms)
         else:
             table.close(self.id)
 
     def on_disconnected(self, member: int) -> None:
-        if member in self.awaited:
+        if member == self.member and self.is_awaited:
             self.separate_all()
-            self.awaited.remove(member)
-            self._advance()
+            self.is_awaited = False
+            table = self.node.peers.requests
+            table.close(self.id)
+            table.report_loss(member, [request.number for request in self.requests])
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        if self.separate_count == len(self.requests):
-            return []
-        return [(member, self.outcomes.started_ms) for member in self.awaited]
+        is_owed = self.is_awaited and not all(request.number for request in self.requests)
+        return [(self.member, self.outcomes.started_ms)] if is_owed else []
 
     def on_silent(self, member: int) -> None:
-        if member in self.awaited:
-            self.separate_all()
+        if member == self.member and self.is_awaited:
+            for operation in self.node.peers.requests.operations(self.separate_all()):
+                operation.on_silent(member)

@@ -19,7 +19,7 @@ from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import Status
 from quorate.node.batches.batch import Batch, Batched
-from quorate.node.batches.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, ReadBatch
+from quorate.node.batches.messages import BATCHED_RECORD_BYTES_MAX, ReadBatch
 from quorate.node.context import NodeContext
 from quorate.node.plain.get import ExtendedGet, result_of, without_unread
 from quorate.node.retries.deduplication import attempts_in_doubt
@@ -33,28 +33,29 @@ class BatchedGet(Batched):
     """A get, and this node's own record of its key."""
 
     def __init__(self, get: Get) -> None:
-        super().__init__(get)
+        super().__init__(get, _R)
         self.reply = get.reply
         self.digest = ABSENT_DIGEST
         self.body = b""
         self.record: Record | None = None
         self.is_one_string = False
 
-    def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
+    def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
         job = self.job
         get = ExtendedGet(batch.node, job.bucket, job.placement, job.key, _R, job.timeout_ms, outcomes)
-        get.take_over(number, batch.version, batch.awaited[0], self.digest, self.body, self.reply)
+        get.take_over(batch.version, batch.member, self.digest, self.body, self.reply)
+        return get.id
 
-    def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
-        return ReadReply(number, _ABSENT if status == _OK and not self.body else status, self.digest)
+    def as_reply(self, status: int) -> ReadReply | WriteReply:
+        return ReadReply(self.number, _ABSENT if status == _OK and not self.body else status, self.digest)
 
     def answer(self, node: NodeContext, now_ms: int) -> None:
-        result = result_of(self.record, self.key, now_ms, False)
+        result = result_of(self.record, self.job.key, now_ms, False)
         # Fast path: the record has a single plain value, which has not expired.
         if self.is_one_string and result.siblings:
             node.load.measures.gets["ok"] += 1
         else:
-            result = without_unread(node, self.key, self.record, result, now_ms)
+            result = without_unread(node, self.job.key, self.record, result, now_ms)
             node.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
 
@@ -63,15 +64,20 @@ class GetBatch(Batch):
     """Gets that ask one other replica."""
 
     def __init__(self, node: NodeContext, member: int) -> None:
-        super().__init__(node, True, (member,), _R)
+        super().__init__(node, True, member)
         self.reads: list[tuple[bytes, int]] = []
         self.timeout_ms = 0
         """The longest time limit among the batch's gets."""
+        detector = node.peers.detector
+        self.is_preferred = not (
+            member in detector.farther or member in detector.silent or member in detector.bootstrapping
+        )
+        """True if no replica would be a better choice than `member`, so that any get of its keys may join."""
 
     def start(self) -> None:
         node = self.node
         hedge_ms = min(node.load.read_latency.estimate_ms, node.ports.options.retry_ms)
-        self.id = node.peers.requests.open_batch(self, len(self.requests), hedge_ms)
+        self.open(hedge_ms)
         self.send(ReadBatch(self.id, self.timeout_ms, self.version, self.reads))
 
 
@@ -81,7 +87,8 @@ class GetBatches:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._batches: list[GetBatch] = []
-        self._by_replicas: dict[tuple[int, ...], GetBatch] = {}
+        self._by_member: dict[int, GetBatch] = {}
+        """Each peer's latest batch in `_batches`."""
         self._turn = 0
         self._count = self._count_before = 0
         """The number of gets in this iteration, and in the last one that had any. Gets are batched unless both are
@@ -104,12 +111,10 @@ class GetBatches:
         get = BatchedGet(job)
         if not self._read_here(get):
             return False
-        batch = self._by_replicas.get(placement.other_read_replicas)
-        if batch is None or not self._has_room(batch):
-            batch = self._batch_for(placement.other_read_replicas)
-            if batch is None:
-                return False
-        batch.add(get)
+        batch = self._batch_for(placement.other_read_replicas)
+        if batch is None:
+            return False
+        batch.add(get, True)
         batch.reads.append((key, get.digest))
         batch.timeout_ms = max(batch.timeout_ms, timeout_ms)
         return True
@@ -119,12 +124,12 @@ class GetBatches:
         resolving."""
         records = self._node.storage.records
         try:
-            stored = records.read_written(get.key)
+            stored = records.read_written(get.job.key)
             if stored is None:
                 return True
             if len(stored[2]) > BATCHED_RECORD_BYTES_MAX:
                 return False
-            record = self._node.storage.decoded.decode(get.key, stored[2])
+            record = self._node.storage.decoded.decode(get.job.key, stored[2])
         except (StorageError, msgspec.DecodeError):
             return False
         get.digest, get.body, get.record = stored[0], stored[2], record
@@ -132,26 +137,26 @@ class GetBatches:
         get.is_one_string = count == 1 and not record.elements
         return count < 2 or not (get.job.bucket.shows_one or attempts_in_doubt(record))
 
-    def _has_room(self, batch: GetBatch) -> bool:
-        return len(batch.requests) < BATCH_REQUESTS_MAX and batch.version == self._node.view.version
-
     def _batch_for(self, others: tuple[int, ...]) -> GetBatch | None:
         """Choose a replica among `others`, and return this iteration's batch for it; None if no replica is usable."""
         peers = self._node.peers
+        for member in others:
+            batch = self._by_member.get(member)
+            if batch is not None and batch.is_preferred and batch.has_room():
+                return batch
         self._turn = self._turn or peers.requests.next_rotation()
-        members = peers.nearest_first(tuple(sorted(others)), self._turn)
+        members = peers.nearest_first(others, self._turn)
         if not members or not peers.usable(members[0]):
             return None
-        found = [batch for batch in self._batches if batch.awaited[0] == members[0] and self._has_room(batch)]
-        if not found:
-            found.append(GetBatch(self._node, members[0]))
-            self._batches.append(found[0])
-        self._by_replicas[others] = found[0]
-        return found[0]
+        batch = self._by_member.get(members[0])
+        if batch is None or not batch.has_room():
+            batch = self._by_member[members[0]] = GetBatch(self._node, members[0])
+            self._batches.append(batch)
+        return batch
 
     def _end_turn(self) -> None:
         self._count_before, self._count, self._turn = self._count, 0, 0
         if self._batches:
-            batches, self._batches, self._by_replicas = self._batches, [], {}
+            batches, self._batches, self._by_member = self._batches, [], {}
             for batch in batches:
                 batch.start()

@@ -1,4 +1,4 @@
-"""Sends several puts in one message, if they have the same replicas, w and *commit* (write to the local disk).
+"""Sends each peer one message with all its puts of a *commit* (write to the local disk).
 
 Like a single put, a batch is sent once its commit is written. A second put of a key in the same commit is not batched,
 so that the replicas get the two in order.
@@ -6,7 +6,8 @@ so that the replicas get the two in order.
 
 from __future__ import annotations
 
-from typing import cast
+from collections.abc import Sequence
+from typing import Any, cast
 
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
@@ -15,7 +16,7 @@ from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.batches.batch import Batch, Batched
-from quorate.node.batches.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, WriteBatch
+from quorate.node.batches.messages import BATCHED_RECORD_BYTES_MAX, WriteBatch
 from quorate.node.context import NodeContext
 from quorate.node.plain.replacing import ReplacingPut
 
@@ -26,7 +27,7 @@ class BatchedPut(Batched):
     def __init__(
         self, put: Put, plan: PutPlan, body: bytes, flags: int, previous_digest: int, result: PutResult
     ) -> None:
-        super().__init__(put)
+        super().__init__(put, put.w)
         self.w = put.w
         self.reply = put.reply
         self.plan = plan
@@ -34,16 +35,29 @@ class BatchedPut(Batched):
         self.flags = flags
         self.previous_digest = previous_digest
         self.result = result
+        self.confirmed: list[int] = []
+        """The peers that have stored the record."""
 
-    def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
-        job = self.job
+    def on_confirmed(self, node: NodeContext, member: int) -> None:
+        self.lacking -= 1
+        self.confirmed.append(member)
+        if len(self.confirmed) == len(self.plan.direct):
+            node.load.in_flight_bytes -= len(self.body)
+
+    def awaited(self) -> Sequence[int]:
+        return [member for member in self.plan.direct if member not in self.confirmed]
+
+    def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
+        job, node = self.job, batch.node
+        node.load.in_flight_bytes -= len(self.body)
         record = NewRecord(job.bucket, job.placement, job.key, self.body, self.previous_digest)
         record.flags = self.flags
-        put = ReplacingPut(batch.node, record, self.plan, self.w, job.timeout_ms, self.result, self.reply, outcomes)
-        put.take_over(number, batch.version, batch.confirmed)
+        put = ReplacingPut(node, record, self.plan, self.w, job.timeout_ms, self.result, self.reply, outcomes)
+        put.take_over(batch.version, [node.ports.number, *self.confirmed] if cast(PutBatch, batch).is_written else [])
+        return put.id
 
-    def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
-        return WriteReply(number, status)
+    def as_reply(self, status: int) -> ReadReply | WriteReply:
+        return WriteReply(self.number, status)
 
     def answer(self, node: NodeContext, now_ms: int) -> None:
         node.load.measures.puts["ok"] += 1
@@ -51,35 +65,28 @@ class BatchedPut(Batched):
 
 
 class PutBatch(Batch):
-    """Puts that go to the same other replicas."""
-
-    def __init__(self, node: NodeContext, members: tuple[int, ...], w: int) -> None:
-        super().__init__(node, False, members, w)
-        self.writes: list[tuple[int, bytes, bytes, int, int]] = []
-        self.patience_ms = node.ports.options.retry_ms + node.peers.patience_ms(members)
-        """How long the batch waits for replies before its puts continue on their own. It never exceeds a put's
-        timeout."""
-
-    def start(self, written: bool) -> None:
-        """Send the batch, now that its local commit has ended. If that failed, each put continues on its own."""
-        table = self.node.peers.requests
-        self.id = table.open_batch(self, len(self.requests), self.patience_ms)
-        if written:
-            self.send(WriteBatch(self.id, self.version, self.writes))
-            return
-        self.separate_all()
-        table.close(self.id)
-        for operation in table.operations(self.numbers()):
-            put = cast(PutOperation, operation)
-            put.on_written(False)
-            put.on_committed(False)
-
-    def release(self, request: Batched) -> None:
-        self.node.load.in_flight_bytes -= len(cast(BatchedPut, request).body)
+    def __init__(self, node: NodeContext, member: int, patience_ms: float) -> None:
+        super().__init__(node, False, member)
+        self.writes: list[object] = []
+        """The items of `WriteBatch.writes`. Compiled code would copy a tuple whose type it knows."""
+        self.is_written = False
+        self.patience_ms = patience_ms
+        """How long the batch waits for its reply. It never exceeds a put's timeout."""
 
 
 def _start(batch: PutBatch, written: bool) -> None:
-    batch.start(written)
+    """Send `batch`, now that its local commit has ended. If that failed, each put continues on its own."""
+    batch.is_written = written
+    batch.open(batch.patience_ms)
+    if written:
+        batch.send(WriteBatch(batch.id, batch.version, cast(Any, batch.writes)))
+        return
+    table = batch.node.peers.requests
+    table.close(batch.id)
+    for operation in table.operations(batch.separate_all()):
+        put = cast(PutOperation, operation)
+        put.on_written(False)
+        put.on_committed(False)
 
 
 class PutBatches:
@@ -88,9 +95,9 @@ class PutBatches:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._commits = node.storage.commits
-        self._by_replicas: dict[tuple[int, ...], PutBatch] = {}
+        self._by_member: dict[int, PutBatch] = {}
         self._commit = -1
-        """The number of the commit that the batches in `_by_replicas` wait for."""
+        """The number of the commit that the batches in `_by_member` wait for."""
         self._count = self._count_before = 0
         """The number of puts in this commit, and in the last earlier commit with puts. If both are low, no put is
         batched."""
@@ -113,19 +120,24 @@ class PutBatches:
         return not self._commits.holds(put.key)
 
     def add(self, put: BatchedPut, marker: int, replaced: int) -> None:
-        """Queue the record for the local commit, and add it to a batch. See `RecordStore.write` for the arguments."""
-        node = self._node
-        node.storage.records.queue(put.key, put.body, marker, replaced)
+        """Queue the record for the local commit, and add it to batches. See `RecordStore.write` for the arguments."""
+        node, key, timeout_ms = self._node, put.job.key, put.job.timeout_ms
+        node.storage.records.queue(key, put.body, marker, replaced)
         self._follow_commits()
-        members, w, timeout_ms = put.plan.direct, put.w, put.job.timeout_ms
-        batch = self._by_replicas.get(members)
-        if batch is None or not self._fits(batch, w):
-            batch = self._by_replicas[members] = self._batch_for(tuple(sorted(members)), w)
-        batch.add(put)
-        batch.writes.append((timeout_ms, put.key, put.body, put.flags, put.previous_digest))
-        if timeout_ms < batch.patience_ms:
-            batch.patience_ms = float(timeout_ms)
         node.load.in_flight_bytes += len(put.body)
+        write: object = (timeout_ms, key, put.body, put.flags, put.previous_digest)
+        is_first = True
+        for member in put.plan.direct:
+            batch = self._by_member.get(member)
+            if batch is None or not batch.has_room():
+                patience_ms = node.ports.options.retry_ms + node.peers.patience_ms(put.plan.direct)
+                batch = self._by_member[member] = PutBatch(node, member, patience_ms)
+                self._commits.wait(False, _start, batch)
+            batch.add(put, is_first)
+            batch.writes.append(write)
+            if timeout_ms < batch.patience_ms:
+                batch.patience_ms = float(timeout_ms)
+            is_first = False
 
     def _follow_commits(self) -> None:
         """Start new batches for each commit. A put in an earlier commit's batch would be sent before it is stored
@@ -133,15 +145,4 @@ class PutBatches:
         if self._commit != self._commits.number:
             self._commit = self._commits.number
             self._count_before, self._count = self._count, 0
-            self._by_replicas.clear()
-
-    def _fits(self, batch: PutBatch, w: int) -> bool:
-        has_room = len(batch.requests) < BATCH_REQUESTS_MAX
-        return has_room and batch.needed == w and batch.version == self._node.view.version
-
-    def _batch_for(self, members: tuple[int, ...], w: int) -> PutBatch:
-        batch = self._by_replicas.get(members)
-        if batch is None or not self._fits(batch, w):
-            batch = self._by_replicas[members] = PutBatch(self._node, members, w)
-            self._commits.wait(False, _start, batch)
-        return batch
+            self._by_member.clear()

@@ -58,14 +58,13 @@ def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | Batche
     """This node's puts of `key` that are in their first round. A put in its second round needs no wait, because it has
     already stored its result on this node."""
     puts: list[PutOperation | BatchedPut] = []
-    for number, one in node.peers.requests.pending.items():
+    for one in node.peers.requests.pending.values():
         if isinstance(one, PutOperation):
             if one.key == key and (one.waits or not one.decided):
                 puts.append(one)
-        elif isinstance(one, PutBatch) and number > one.id and not one.answered:
-            put = one.requests[number - one.id - 1]
-            if put.key == key and isinstance(put, BatchedPut):
-                puts.append(put)
+        elif isinstance(one, PutBatch):
+            waiting = [put for put in one.requests if put.is_waiting and put.job.key == key]
+            puts += [put for put in waiting if isinstance(put, BatchedPut) and put not in puts]
     # Keep only the puts that can remove a counter or a collection's elements, such as SET and DEL.
     return [put for put in puts if put.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS)]
 

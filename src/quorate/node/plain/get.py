@@ -69,15 +69,14 @@ class ExtendedGet(GetOperation):
         """The digest of the last record that `_checks_retries` has asked the other members about."""
         self._is_checking = False
 
-    def take_over(self, number: int, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
+    def take_over(self, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
         """Continue a batched get on its own. The batch has read `body` locally, and has asked `member`."""
-        self.id, self.version, self.reply = number, version, reply
+        self.id, self.version, self.reply = self.node.peers.requests.add(self), version, reply
         own = self.node.ports.number
         self.unasked = [other for other in self.awaited + self.unasked if other not in (own, member)]
         self.awaited = [own, member]
         self.on_answer(own, digest, body)
         self.node.load.in_flight += 1
-        self.node.peers.requests.pending[number] = self
 
     def _is_usable(self, member: int, message: ReadReply) -> bool:
         if not super()._is_usable(member, message):

@@ -92,13 +92,12 @@ class ExtendedPut(PutOperation):
         self._regions_awaited = len(record.placement.far) if record.bucket.every_region else 0
         self._regions_missed = 0
 
-    def take_over(self, number: int, version: int, acknowledged: list[int]) -> None:
+    def take_over(self, version: int, acknowledged: list[int]) -> None:
         """Continue this put outside the batch that it began in. If it already has its quorum, the batch has replied for
         it."""
         table = self.node.peers.requests
-        table.close(self.id)
-        self.id, self.version = number, version
-        table.pending[number] = self
+        table.close(self.id)  # Cancel the timer of that id. The batch sets another.
+        self.id, self.version = table.add(self), version
         if acknowledged:
             self.sent = self.committed = True
         for member in acknowledged:

@@ -11,9 +11,11 @@ import pytest
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.messages import Read, ReadReply, Write
+from quorate.dynamo.quorum.messages import Conflict, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.net.messages import PeerMessage, Status
+from quorate.node.batches.batch import Batch
 from quorate.node.batches.messages import (
     BATCH_REQUESTS_MAX,
     BATCHED_RECORD_BYTES_MAX,
@@ -46,7 +48,7 @@ def finish(cluster: SmallCluster, replies: list[list[Any]]) -> list[Any]:
     node = cluster.nodes[1]
     assert [len(own) for own in replies] == [1] * len(replies)
     assert node.load.in_flight == node.load.in_flight_bytes == 0
-    assert not [one for one in node.peers.requests.pending.values() if hasattr(one, "coordinator")]
+    assert not [one for one in node.peers.requests.pending.values() if isinstance(one, Batch | PutOperation)]
     return [own[0] for own in replies]
 
 
@@ -269,3 +271,75 @@ def test_a_reply_that_fits_no_batch_is_refused(reply: Callable[[int], PeerMessag
     with pytest.raises(PeerError):
         cluster.nodes[1].on_message(member, reply(number), 0.0)
     assert all(values(finish(cluster, replies)))
+
+
+def nine_nodes() -> tuple[SmallCluster, list[bytes]]:
+    """A cluster, and stored keys of which node 1 is a replica. They have many more preference lists than peers."""
+    cluster = SmallCluster(9, 128, ALWAYS)
+    keys = [key for key in (b"%d" % number for number in range(180)) if 1 in cluster.preference_list(key)[0]]
+    assert len({frozenset(cluster.preference_list(key)[0]) for key in keys}) > 16
+    assert are_done(run(cluster, puts(b"old", keys)))
+    return cluster, keys
+
+
+def targets(cluster: SmallCluster, kind: type) -> list[int]:
+    return sorted(target for _, target, message in cluster.sent if isinstance(message, kind))
+
+
+def are_stored(cluster: SmallCluster, keys: Sequence[bytes], value: bytes, absent: int = 0) -> bool:
+    replicas = {key: set(cluster.preference_list(key)[0]) - {absent} for key in keys}
+    return all(value + key in cluster.bodies(key)[number - 1] for key in keys for number in replicas[key])
+
+
+def test_each_peer_gets_one_message_whatever_the_preference_lists() -> None:
+    cluster, keys = nine_nodes()
+    assert targets(cluster, WriteBatch) == list(range(2, 10)) and not targets(cluster, Write)
+    assert are_stored(cluster, keys, b"old") and cluster.counter("requests_batched") == len(keys)
+    assert values(run(cluster, gets(keys))) == [[b"old" + key] for key in keys]
+    asked = targets(cluster, ReadBatch)
+    assert len(asked) == len(set(asked)) and not targets(cluster, Read)
+
+
+@pytest.mark.parametrize("trouble", TROUBLES)
+def test_a_failing_peer_separates_only_its_own_puts(trouble: str) -> None:
+    cluster, keys = nine_nodes()
+    replies = start(cluster, puts(b"new", keys, w=3))
+    TROUBLES[trouble](cluster, 2)
+    assert are_done(finish(cluster, replies)) and are_stored(cluster, keys, b"new", absent=2)
+    affected = sum(2 in cluster.preference_list(key)[0] for key in keys)
+    assert 0 < cluster.counter("requests_separated") == affected < len(keys)
+    hints = sum(kept.get(2, 0) for kept in cluster.hints().values())
+    assert hints + cluster.counter("hints_delivered") >= affected
+
+
+@pytest.mark.parametrize("late_ms", [0, 30])
+def test_a_conflict_reaches_its_put_from_any_position_in_a_batch(late_ms: int) -> None:
+    cluster, keys = nine_nodes()
+    transmit, missed = cluster.transmit, keys[::5]
+
+    def disturb(sender: int, target: int, message: PeerMessage) -> None:
+        if isinstance(message, Conflict | WriteReply):
+            cluster.world.at(late_ms, lambda: transmit(sender, target, message))
+        elif target != 1 or not isinstance(message, Write | WriteBatch):
+            transmit(sender, target, message)
+
+    cluster.transmit = disturb  # type: ignore[method-assign]
+    for key in missed:
+        other = max(cluster.preference_list(key)[0])
+        assert isinstance(cluster.put(other, key, b"missed"), PutResult)
+    replies = start(cluster, puts(b"new", keys))
+    cluster.world.run(90)  # No timer has fired yet.
+    assert all(replies) and cluster.counter("puts_in_two_rounds") == len(missed)
+    cluster.transmit = transmit  # type: ignore[method-assign]
+    assert are_done(finish(cluster, replies))
+    assert values(run(cluster, gets(keys))) == [[b"new" + key] for key in keys]
+
+
+def test_gets_join_the_batch_of_a_distant_peer_only_if_they_have_no_nearer_replica() -> None:
+    cluster, keys = nine_nodes()
+    distant = {2, 3, 4, 5}
+    cluster.nodes[1].peers.detector.farther = dict.fromkeys(distant, 1)
+    assert all(values(run(cluster, gets(keys))))
+    reads = [sent.reads for _, target, sent in cluster.sent if isinstance(sent, ReadBatch) and target in distant]
+    expected = {key for key in keys if set(cluster.preference_list(key)[0]) <= {1, *distant}}
+    assert {key[4:] for batch in reads for key, _ in batch} == expected != set()
