@@ -15,7 +15,6 @@ from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
 from quorate.base.ranges import Count, Number
 from quorate.dynamo.quorum.messages import ForwardPlainPut
 from quorate.dynamo.quorum.requests import PlainPutRequest
-from quorate.dynamo.versions.record import BY_BUCKET, EXPIRY_CHANGED, VALUE
 from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES
@@ -62,18 +61,6 @@ class PutRequest(PlainPutRequest, frozen=True):
     """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since `context` was read. It needs a `conflicts=none` bucket."""
     expiry_ms: Count = 0
     """When the value expires, in Unix milliseconds. If it is not 0, it overrides `ttl_ms`."""
-
-    def resolve_expiry(self, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
-        """Return (kind, expiry in Unix ms or 0) for the new value. The kind records how its TTL was chosen."""
-        if self.expiry_ms:
-            return VALUE, self.expiry_ms
-        ttl_ms = self.ttl_ms
-        if ttl_ms > 0:
-            return VALUE, now_ms + ttl_ms
-        if not ttl_ms:
-            return EXPIRY_CHANGED, 0
-        return BY_BUCKET, (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
-
     age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
     """For a retry, the time between the first attempt and this one."""
     delivery: Delivery | None = None

@@ -15,35 +15,36 @@ the damaged record.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from struct import Struct
-from typing import Final
+from typing import Any, Final
 
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import DamagedRecord
 
-_hash: Final = xxh3_64_intdigest
-"""mypyc binds `Final` names at compile time, so this alias saves a lookup on each call."""
+_hash: Final[Callable[..., Any]] = xxh3_64_intdigest
+"""mypyc binds `Final` names at compile time, and leaves a result of type `Any` unconverted. Both save time."""
 _FORMAT: Final = 1
 _HEADER: Final = Struct(">BQQ")
-_MARKER: Final = Struct(">Q")
 HEADER_BYTES: Final = _HEADER.size
-_pack_header: Final = _HEADER.pack
-_pack_marker: Final = _MARKER.pack
-_HASH_OF_ZERO: Final = _hash(_pack_marker(0))
+_NO_MARKER: Final = bytes(8)
+_HASH_OF_ZERO: Final = _hash(_NO_MARKER)
 
 
 def digest_of(key: bytes, body: bytes) -> int:
     """The 64-bit digest of the encoded record `body` under the storage key `key`. Replicas compare records by it."""
-    return _hash(body, _hash(key))
+    digest: int = _hash(body, _hash(key))
+    return digest
 
 
 def pack(digest: int, local_actor: int, body: bytes) -> bytes:
     """Prepend the header to `body`. `digest` comes from `digest_of`, and `local_actor` is the marker, or 0 for none."""
-    check = digest
+    marker = _NO_MARKER
     if local_actor:
-        check ^= _mix(local_actor)
-    return _pack_header(_FORMAT, check, local_actor) + body
+        marker = local_actor.to_bytes(8, "big")
+        digest ^= _mix(marker)
+    return b"\x01%b%b%b" % (digest.to_bytes(8, "big"), marker, body)  # Compiled, this is faster than `_HEADER.pack`.
 
 
 def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
@@ -54,16 +55,16 @@ def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
     if form != _FORMAT:
         raise _damaged(key, stored, f"its format is {form}, and this version knows {_FORMAT}")
     if local_actor:
-        check ^= _mix(local_actor)
+        check ^= _mix(local_actor.to_bytes(8, "big"))
     body = stored[HEADER_BYTES:]
     if _hash(body, _hash(key)) != check:
         raise _damaged(key, stored, "its bytes do not match its checksum")
     return check, local_actor, body
 
 
-def _mix(local_actor: int) -> int:
+def _mix(marker: bytes) -> Any:
     # Hash the marker, or the same bit flipped in both the marker and the check would cancel out and go unnoticed.
-    return _hash(_pack_marker(local_actor)) ^ _HASH_OF_ZERO
+    return _hash(marker) ^ _HASH_OF_ZERO
 
 
 def _damaged(key: bytes, stored: bytes, reason: str) -> DamagedRecord:

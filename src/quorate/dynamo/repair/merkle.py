@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from array import array
 from binascii import crc32
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import reduce
 from operator import xor
 from typing import Final
@@ -27,9 +27,6 @@ LEAVES_MAX: Final = 1_024
 FAN_OUT: Final = 16
 _crc32: Final = crc32
 """A `Final` alias, which mypyc-compiled code need not look up on each call."""
-
-Update = Callable[[bytes, int], None]
-"""Called as update(storage key, delta) when a record changes: `delta` = old digest XOR new digest (0: no record)."""
 
 
 def leaves_per_partition(partitions: int) -> int:
@@ -73,7 +70,7 @@ class Forest:
         self._mask = leaf_count - 1
 
     def update(self, key: bytes, delta: int) -> None:
-        """Apply the change of one record, as described for `Update`. Every write of a replica calls this."""
+        """Apply the change of one record, as `HashTree.toggle` does. Every write of a replica calls this."""
         partition = key[0] << 8 | key[1]
         self._leaves[partition << self._shift | _crc32(key) & self._mask] ^= delta
         self.roots[partition] ^= delta

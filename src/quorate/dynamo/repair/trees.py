@@ -24,7 +24,7 @@ from quorate.base.limits import DAMAGED_KEYS_MAX, MIB, SCAN_RECORDS_PER_OPERATIO
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.repair.merkle import Forest, HashTree, Update, leaves_per_partition
+from quorate.dynamo.repair.merkle import Forest, HashTree, leaves_per_partition
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Scheme
 from quorate.dynamo.ring.view import ClusterView
@@ -80,9 +80,7 @@ class Trees:
         self.default_scheme, self.special = self._schemes()
         """`default_scheme` applies to most buckets. `special` maps each of the others to its own scheme."""
         self.forests: dict[Scheme, Forest] = {}
-        self.update: Update
-        """Call `update(key, old digest XOR new digest)` whenever a record changes. An absent or damaged record has the
-        digest 0."""
+        self.are_saved = False
         self._take_shape({})
 
     # --- queries ---
@@ -145,7 +143,6 @@ class Trees:
             self.rebuild_all()
             return
         self._unhashed = dict.fromkeys(unhashed or [], b"")
-        self._choose_update()
         self._walk_soon()
 
     def inexact_partitions(self) -> list[int]:
@@ -156,13 +153,11 @@ class Trees:
     def rebuild(self, partition: int) -> None:
         """Rebuild the trees of a partition from its records, in the background."""
         self._discard(partition)
-        self._choose_update()
         self._walk_soon()
 
     def rebuild_all(self) -> None:
         for partition in range(self.partitions):
             self._discard(partition)
-        self._choose_update()
         self._walk_soon()
 
     def found_damaged(self, key: bytes) -> bool:
@@ -184,7 +179,6 @@ class Trees:
         walked = self._unhashed.get(partition)
         if walked is None or key <= walked:
             self.rebuild(partition)
-        self._choose_update()
 
     def buckets_changed(self) -> None:
         """Call this when the properties of buckets change. A bucket with a new scheme moves to other trees."""
@@ -212,7 +206,6 @@ class Trees:
         self._moving = dict.fromkeys(held)
         for partition in unfinished if len(self._moved) <= MOVED_BUCKETS_MAX else [*unfinished, *held]:
             self._discard(partition)
-        self._choose_update()
         self._walk_soon()
 
     # --- schemes and updates ---
@@ -237,18 +230,19 @@ class Trees:
                         found.absorb(before[former])
             self.forests[scheme] = found or Forest(self.partitions, self.leaf_count)
         self._default = self.forests[self.default_scheme]
-        self._choose_update()
 
-    def _choose_update(self) -> None:
-        """Use the default forest's `update` directly, unless some records are unhashed, damaged or in another
-        forest."""
-        usual = not (self.special or self._unhashed or self._moving or self._damaged)
-        self.update = self._default.update if usual else self._update_with_care
+    def update(self, key: bytes, delta: int) -> None:
+        """Call this whenever a record changes. `delta` is its old digest XOR its new one, with 0 for an absent or
+        damaged record."""
+        assert not self.are_saved, "nothing is written after the hash trees were saved"
+        if self.special or self._unhashed or self._moving or self._damaged:
+            self._update_with_care(key, delta)
+        else:
+            self._default.update(key, delta)
 
     def _update_with_care(self, key: bytes, delta: int) -> None:
         if self._damaged and key in self._damaged:
             del self._damaged[key]
-            self._choose_update()
         partition = key[0] << 8 | key[1]
         walked = self._unhashed.get(partition)
         if walked is None or key <= walked:
@@ -302,7 +296,6 @@ class Trees:
             self._ports.scheduler.call_later(DISK_RETRY_MS, self._walk)
             return
         self._costly = left < limit
-        self._choose_update()
         self._walking = False
         self._walk_soon()
 

@@ -178,6 +178,8 @@ class Batch(IdBlock):
             if self.read:
                 load.read_latency.observe(latency_ms)
         load.in_flight -= len(requests)
+        if not self.read:
+            load.measures.puts["ok"] += len(requests)
         wall_ms = clock.wall_ms() if self.read else 0
         failure: Exception | None = None
         for request in requests:

@@ -60,7 +60,6 @@ class BatchedPut(Batched):
         return WriteReply(self.number, status)
 
     def answer(self, node: NodeContext, now_ms: int) -> None:
-        node.load.measures.puts["ok"] += 1
         self.reply(self.result)
 
 

@@ -33,7 +33,7 @@ from quorate.node.consensus.registers import operations_of, pending_of, refused_
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT, IF_UNCHANGED, Change, is_long
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.expiry.key_epochs import has_expired
-from quorate.node.expiry.strings import kind_of
+from quorate.node.expiry.strings import kind_of, resolve_expiry
 from quorate.node.pages.incremental_write import IncrementalWrite, NeedsSteps
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.page_set import PageSet
@@ -216,7 +216,7 @@ class RegisterValue:
             if self.record is not None or request.condition or request.repeated:
                 self._write(b"", "", TOMBSTONE, 0, request.operation, request.repeated)
             return self._done()
-        kind, expiry_ms = request.resolve_expiry(self._rules.ttl_ms, self._clock.wall_ms())
+        kind, expiry_ms = resolve_expiry(request, self._rules.ttl_ms, self._clock.wall_ms())
         self._write(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
         return self._done()
 

@@ -1,4 +1,4 @@
-"""Changes the expiry of a string in place, without a new version.
+"""Chooses the expiry of a string, and changes it in place, without a new version.
 
 Each change raises `Sibling.kind`, so a merge of two copies of the sibling keeps the later change.
 """
@@ -19,6 +19,19 @@ from quorate.dynamo.versions.record import (
 )
 from quorate.dynamo.versions.record_types import BLIND
 from quorate.node.expiry.origins import may_get_earlier_change, next_change, stamp_to_write
+from quorate.node.requests import PutRequest
+
+
+def resolve_expiry(request: PutRequest, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
+    """Return (kind, expiry in Unix ms or 0) for the value of a put. The kind records how its TTL was chosen."""
+    if request.expiry_ms:
+        return VALUE, request.expiry_ms
+    ttl_ms = request.ttl_ms
+    if ttl_ms > 0:
+        return VALUE, now_ms + ttl_ms
+    if not ttl_ms:
+        return EXPIRY_CHANGED, 0
+    return BY_BUCKET, (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
 
 
 def change_expiry(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool) -> Record:

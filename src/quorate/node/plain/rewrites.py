@@ -13,6 +13,7 @@ from quorate.dynamo.versions.record_types import HIDES_OLDER
 from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, Change
 from quorate.node.crdt.elements import EXPIRY
+from quorate.node.expiry.strings import resolve_expiry
 from quorate.node.requests import PutRequest
 
 _WOULD_REVIVE: Final = (
@@ -26,7 +27,7 @@ def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
     if not request.delete:
         changes.append(Change(EXCHANGE, b"", request.value))
         if request.ttl_ms >= 0 or request.expiry_ms:
-            changes.append(Change(ASSIGN, EXPIRY, request.resolve_expiry(0, now_ms)[1]))
+            changes.append(Change(ASSIGN, EXPIRY, resolve_expiry(request, 0, now_ms)[1]))
     return PutRequest(
         request.bucket, request.key, w=request.w, timeout_ms=timeout_ms, strict=request.strict, changes=tuple(changes)
     )

@@ -76,11 +76,7 @@ def stop_trees(engine: Engine, read_only_mode: ReadOnlyMode, storage: Storage) -
     except StorageError as error:
         log.warning("cannot save the hash trees; the next start rebuilds them: %s", error)
     else:
-        trees.update = _refuse
-
-
-def _refuse(key: bytes, delta: int) -> None:
-    raise AssertionError("nothing is written after the hash trees were saved")
+        trees.are_saved = True
 
 
 def save_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest], unhashed: Sequence[int]) -> None:

@@ -19,7 +19,7 @@ from quorate.dynamo.versions.actor import memberless_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.dynamo.versions.version_vectors import BLOCK
-from quorate.node.expiry.strings import as_blind
+from quorate.node.expiry.strings import as_blind, resolve_expiry
 from quorate.node.requests import PutRequest
 
 REQUESTS_MAX: Final = 1 << 40
@@ -62,7 +62,7 @@ class RowEncoder:
         put = PutRequest(
             b"", b"", ttl_ms=-1 if expires_ms is None else 0, expiry_ms=min(expires_ms or 0, now_ms + 1000 * TTL_S_MAX)
         )
-        kind, expiry_ms = put.resolve_expiry(self._bucket_ttl_ms, now_ms)
+        kind, expiry_ms = resolve_expiry(put, self._bucket_ttl_ms, now_ms)
         time = now_ms << LOGICAL_BITS
         sibling = Sibling(self._actor, self._counter, time, value, content_type, as_blind(kind), expiry_ms)
         return encode_record(Record({self._actor: self._counter}, [sibling]))

@@ -258,7 +258,7 @@ def has_ended(record: Record, operation: int) -> bool:
 
 def lists_as_ended(record: Record, operation: int) -> bool:
     """Like `has_ended`, but only if the id itself is listed, and not merely its name (`unfinished_puts`)."""
-    for sibling in record.siblings:  # noqa: SIM110 - as in `version_vectors`
-        if operation != sibling.operation and operation in sibling.ends:
+    for sibling in record.siblings:
+        if (sibling.ended or sibling.deleted) and operation != sibling.operation and operation in sibling.ends:
             return True
     return False

@@ -32,7 +32,6 @@ from quorate.node.versions.contexts import without_unread_strings
 from quorate.storage.element_types import PARTIAL, ObservedReset
 
 _fields_of: Final[Callable[[Context], Any]] = msgspec.structs.astuple
-"""Reads all fields of a `Context` at once. In compiled code, that is as cheap as reading two of them one by one."""
 _VERSION: Final = b"\x01"
 _CHECK_BYTES: Final = 4
 _ROOMY_ENTRIES_MAX: Final = 300
@@ -98,10 +97,10 @@ def decode_context(token: str | bytes) -> Context:
 
 def _encoded(context: Context, resets: Sequence[ObservedReset]) -> bytes:
     """The msgpack of `context` with `resets`. Trailing default fields are omitted, to keep usual tokens short."""
-    clock, time, key_hash, ended, _, shown, operations, since, unread = _fields_of(context)
-    fields = (clock, time, key_hash, ended, resets, shown, operations, since, unread)
-    count = 9 if since or unread else 7 if operations else 6 if shown is not None else 5 if resets else 4
-    return _encode(fields[:count])
+    if resets or context.marks:
+        context = replace(context, marks=tuple(resets))
+    count = 7 if context.operations else 6 if context.shown is not None else 5 if resets else 4
+    return _encode(_fields_of(context)[: 9 if context.since or context.unread else count])
 
 
 def _with_resets(context: Context) -> bytes:

@@ -46,7 +46,7 @@ from quorate.node.crdt.sums import (
 )
 from quorate.node.expiry.kept_expiry import KeptExpiry, expiry_to_keep
 from quorate.node.expiry.late_extensions import spared_strings, with_room
-from quorate.node.expiry.strings import as_blind
+from quorate.node.expiry.strings import as_blind, resolve_expiry
 from quorate.node.expiry.unread import (
     clock_before,
     context_after_put,
@@ -277,7 +277,7 @@ class NodeVersions(NewVersions):
             is_backdated = not replaces_all and self.view.bucket_of(key).converting
             return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
         now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
-        kind, expiry_ms = request.resolve_expiry(ttl_ms, now_ms)
+        kind, expiry_ms = resolve_expiry(request, ttl_ms, now_ms)
         return as_blind(kind) if request.context is None else kind, expiry_ms
 
     def _expiry_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:

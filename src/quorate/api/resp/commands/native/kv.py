@@ -169,6 +169,11 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
             connection.server.database.check_value(value)
     if len(arguments) == 3:
         request = PutRequest(bucket, key, value)
+    elif len(arguments) == 7 and arguments[3] == b"OP" and arguments[5] == b"TIMEOUT":  # The Python client's plain put.
+        operation, limit = operation_id(arguments[4]), time_limit(arguments[6])
+        request = PutRequest(bucket, key, value, "", None, 0, -1, operation, connection.time_left(limit))
+        if limit[2] is not None:
+            request = _as_repeat(connection, request, limit[0], limit[2])
     else:
         options = parse_options(arguments, 3, _PUT_OPTIONS)
         if b"STAGED" in options:
