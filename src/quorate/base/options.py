@@ -37,7 +37,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     anti_entropy_interval_ms: int = limits.ANTI_ENTROPY_INTERVAL_MS
     """The pause between anti-entropy exchanges while replicas agree. With 0, only `quorate repair` starts them."""
     transfer_percent: int = limits.TRANSFER_PERCENT_DEFAULT
-    """The share of its time that a node gives to bootstrap and restore while it serves clients."""
+    """The share of its time that a node gives to bootstrap, restore and sending hints while it serves clients."""
     sweep_interval_ms: int = 0
     """The interval between scans of all records for damage and old tombstones. 0 derives it from `grace_ms`."""
     accept_partial_transactions: bool = False

@@ -150,8 +150,8 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Time limit of a request that sets none and has no operation id, from 1000 to 30000 milliseconds. With a higher
     limit, requests outlast a stall, but wait longer for a replica that hangs."""
     transfer_percent: int = TRANSFER_PERCENT_DEFAULT
-    """Share of its time that a node with clients gives to joins, refills and restores, from 5 to 100. A node without
-    clients gives all of it."""
+    """Share of its time that a node with clients gives to joins, refills, restores and sending hints, from 5 to 100. A
+    node without clients gives all of it."""
     sync_transactions: bool = True
     """Sync the steps of transactions that use several keys, so that a power failure leaves none of them in part. Turn
     it off only if a majority of a key's replicas cannot lose power together. `durability=fsync` syncs in any case."""

@@ -1,5 +1,5 @@
-"""Throttles bulk copies (bootstrap and restore). They work in short *steps*, each on a block of records. At most one
-step runs in each iteration of the event loop."""
+"""Throttles bulk copies (bootstrap, restore and hints). They work in short *steps*, each on a block of records. At most
+one step runs in each iteration of the event loop."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Transfers:
 
 
 class TransferShare:
-    """Limits the share of a node's time that bootstrap and restore take.
+    """Limits the share of a node's time that bulk copies take.
 
     While the node serves clients, each step is followed by a pause in proportion to its duration. Other background work
     slows down when clients' p99 latency rises (`BackgroundAdmission`). Transfers cannot use that rule: they always

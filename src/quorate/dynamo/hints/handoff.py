@@ -24,6 +24,8 @@ from quorate.net.messages import PeerMessage, Status
 log = logging.getLogger(__name__)
 
 PASS_INTERVAL_MS = 1_000.0
+SLICE_HINTS = 16
+"""The most hints that one iteration of the event loop sends. A client's request waits for at most one such slice."""
 HINT_TIMEOUT_MS = 5_000
 DETOUR_INTERVAL_MS = 60_000.0
 """The time between two passes that redirect the hints of an absent replica."""
@@ -41,7 +43,7 @@ class Delivery:
         self.after = after
         """The stored key of the last hint that was read."""
         self.in_flight = self.bytes_in_flight = self.delivered = 0
-        self.awaits_admission = self.failed = self.finished_reading = False
+        self.is_scheduled = self.failed = self.finished_reading = False
 
 
 class Handoff:
@@ -53,6 +55,7 @@ class Handoff:
         self._view = parts.view
         self._peers = parts.peers
         self._background = parts.load.background
+        self._transfers = parts.load.transfers
         self._storage = parts.storage
         self._deliveries: dict[int, Delivery] = {}
         self._served: set[int] = set()
@@ -106,7 +109,14 @@ class Handoff:
         return True
 
     def _pump(self, delivery: Delivery) -> None:
+        """Continue a pass in a later iteration of the event loop, when clients have had their share of the time."""
+        if not delivery.is_scheduled:
+            delivery.is_scheduled = True
+            self._transfers.step().start(lambda _: self._step(delivery))
+
+    def _step(self, delivery: Delivery) -> None:
         """Continue a pass unless it has ended. After an exception, the next pass skips the hint that caused it."""
+        delivery.is_scheduled = False
         if self._deliveries.get(delivery.replica) is not delivery:
             return
         try:
@@ -119,16 +129,20 @@ class Handoff:
             raise
 
     def _send_more(self, delivery: Delivery) -> None:
-        """Send as many hints as the limits on hints in flight and the budget for background work allow."""
-        room = HINTS_IN_FLIGHT_MAX - delivery.in_flight
-        is_full = room <= 0 or delivery.bytes_in_flight >= HINTS_BYTES_IN_FLIGHT_MAX
-        if is_full or delivery.failed or delivery.finished_reading or delivery.awaits_admission:
+        """Send one slice of hints, if the limits on hints in flight and the budget for background work allow it."""
+        is_full = delivery.in_flight + SLICE_HINTS > HINTS_IN_FLIGHT_MAX
+        if (
+            is_full
+            or delivery.bytes_in_flight >= HINTS_BYTES_IN_FLIGHT_MAX
+            or delivery.failed
+            or delivery.finished_reading
+        ):
             return
-        granted = self._background.take(room, self._ports.clock.monotonic_ms())
+        granted = self._background.take(SLICE_HINTS, self._ports.clock.monotonic_ms())
+        if granted < SLICE_HINTS:
+            delivery.is_scheduled = True
+            self._ports.scheduler.call_later(self._background.delay_ms(), lambda: self._ask_again(delivery))
         if granted == 0:
-            if delivery.in_flight == 0:
-                delivery.awaits_admission = True
-                self._ports.scheduler.call_later(self._background.delay_ms(), lambda: self._ask_again(delivery))
             return
         try:
             page = self._storage.hints.page(delivery.replica, delivery.after, granted)
@@ -137,13 +151,16 @@ class Handoff:
             return
         delivery.finished_reading = not page
         delivery.in_flight += len(page)
-        delivery.bytes_in_flight += sum([len(stored) for _, stored in page])
+        size_bytes = sum([len(stored) for _, stored in page])
+        delivery.bytes_in_flight += size_bytes
+        self._transfers.count_bytes(size_bytes)
+        self._pump(delivery)
         for stored_key, stored in page:
             delivery.after = stored_key
             self._hand_over(delivery, stored_key, stored)
 
     def _ask_again(self, delivery: Delivery) -> None:
-        delivery.awaits_admission = False
+        delivery.is_scheduled = False
         self._pump(delivery)
 
     def _hand_over(self, delivery: Delivery, stored_key: bytes, stored: bytes) -> None:
@@ -226,8 +243,8 @@ class Handoff:
             # The intended replica failed to store this hint, and would probably fail the next ones too. End the pass.
             delivery.failed = True
             self._failed_at[replica] = stored_key
-        if self._deliveries.get(replica) is delivery and delivery.in_flight < HINTS_IN_FLIGHT_MAX // 2:
-            self._ports.scheduler.call_soon(lambda: self._pump(delivery))
+        if delivery.in_flight < HINTS_IN_FLIGHT_MAX // 2:
+            self._pump(delivery)
 
     def _finish(self, delivery: Delivery) -> None:
         replica, offered_all = delivery.replica, not (delivery.failed or delivery.redirected)

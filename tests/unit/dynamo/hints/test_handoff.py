@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from itertools import pairwise
+
 import pytest
 
 from quorate.base.errors import StorageError
@@ -10,7 +13,7 @@ from quorate.base.limits import HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.hints import store
-from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS
+from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS, SLICE_HINTS
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
@@ -268,3 +271,28 @@ def test_a_hint_that_would_be_too_large_to_be_delivered_is_never_made(monkeypatc
     cluster.join(3)
     cluster.world.run(100)
     assert cluster.hints() == {}
+
+
+def test_one_iteration_sends_one_slice_and_then_leaves_clients_their_share_of_the_time() -> None:
+    cluster = with_hints(4 * SLICE_HINTS)
+    cluster.world.run(1_000)
+    node, transmit = cluster.nodes[1], cluster.transmit
+    sent_ms: list[float] = []
+
+    def note(sender: int, target: int, message: PeerMessage) -> None:
+        if isinstance(message, Write):
+            sent_ms.append(cluster.world.now_ms)
+        transmit(sender, target, message)
+
+    share, on_step = node.load.transfers.share, node.load.transfers.share.on_step
+
+    def take_4_ms(began_ms: float, ended_ms: float, size_bytes: int, percent: int) -> None:
+        share.has_clients = True
+        on_step(began_ms, ended_ms + 4, size_bytes, percent)
+
+    cluster.transmit, share.on_step = note, take_4_ms
+    cluster.come_back(3)
+    cluster.run_until(lambda: not cluster.hints(), "the hints are delivered")
+    slices = Counter(sent_ms)
+    assert list(slices.values()) == [SLICE_HINTS] * 4
+    assert all(later - earlier > 8 for earlier, later in pairwise(slices))
