@@ -42,6 +42,7 @@ from quorate._compiled import PACKAGE_PATH, run_upon_sources
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import PARTITIONS_DEFAULT, SLOTS
 from quorate.cli.nodes.local_cluster import plan_cluster
+from quorate.dynamo.gossip.failure_detector import TICK_INTERVAL_MS
 
 MGET_KEYS = 16
 KEYS_PER_NODE = 256
@@ -125,11 +126,8 @@ def measure(size: int, depth: int, folder: Path) -> None:
             instructions.wait_ready(node, folder)
         clients = [Client([stack.enter_context(instructions.connect(port + one.number))]) for one in ring.members]
         clients[-1].wait_connected()
-        instructions.set_clocks(folder, instructions.COUNT_RATE)
-        time.sleep(2)
         measured = list(cases(ring.owners, depth, rounds))
-        for _, load in measured:  # Every key then exists, and has been written by each of its coordinators.
-            run(load, clients, nodes)
+        warm_up([load for name, load in measured if name.startswith("SET")], folder, clients, nodes)
         instructions.tell(nodes[:1], "instrumentation", "on")
         for number, (name, load) in enumerate(measured, 1):
             instructions.tell(nodes[:1], "zero")
@@ -137,6 +135,22 @@ def measure(size: int, depth: int, folder: Path) -> None:
             instructions.tell(nodes[:1], "dump")
             count = instructions.total(folder / f"n1.profile.{number}") / (depth * rounds)
             say(f"{size:3} nodes  {name:14} {count:9,.0f} instructions")
+
+
+def warm_up(loads: list[Rounds], folder: Path, clients: list[Client], nodes: list[subprocess.Popen[bytes]]) -> None:
+    """Write every key through each of its coordinators, and leave the clocks standing still.
+
+    The node under callgrind was slow while the clocks ran, so reads would avoid it. A few ticks after these writes,
+    which take no time, all peers count as equally near.
+    """
+    instructions.set_clocks(folder, instructions.COUNT_RATE)
+    time.sleep(2)
+    for load in loads:
+        run(load, clients, nodes)
+    instructions.set_clocks(folder, instructions.START_RATE)
+    time.sleep(2 + 3 * TICK_INTERVAL_MS / 1000 / instructions.START_RATE)
+    instructions.set_clocks(folder, instructions.COUNT_RATE)
+    time.sleep(2)
 
 
 def run(load: Rounds, clients: list[Client], nodes: list[subprocess.Popen[bytes]]) -> None:
