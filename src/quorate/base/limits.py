@@ -25,8 +25,10 @@ VALUE_BYTES_CEILING: Final = 16 * MIB
 """The largest `value_bytes_max` that an operator may configure."""
 RECORD_BYTES_MAX: Final = 20 * MIB
 """The maximum size of all siblings of a key together. It limits puts, but merging replicas may exceed it."""
-ELEMENT_NAME_BYTES_MAX: Final = 64 * KIB
+ELEMENT_NAME_BYTES_MAX: Final = MIB
 """The maximum size of a hash's field name or a set's member."""
+SHORT_NAME_BYTES_MAX: Final = 64 * KIB
+"""Longer fields and members need feature level 10. This is part of the stored format of pages."""
 ELEMENTS_MAX: Final = 100_000
 """The most elements that a client may write at once, or keep in a collection without pages. Merges may exceed it."""
 ELEMENTS_BYTES_MAX: Final = 8 * MIB

@@ -19,7 +19,6 @@ Key = tuple[bytes, bytes]
 """A bucket and a key within it."""
 STREAMS_NEED = "streams need"
 FIELD_TTLS_NEED = "TTLs of hash fields need"
-_FIELD_TTLS_LEVEL = 10
 
 
 def check_element_name(size: int) -> None:
@@ -53,10 +52,13 @@ def require_streams(store: KeyStore, keys: Iterable[Key]) -> None:
 def require_field_ttls(store: KeyStore, key: Key) -> None:
     """Raise unless the fields of this key can have TTLs. `store` must be the node, not a transaction's workspace."""
     require_no_conflicts(store, [key], FIELD_TTLS_NEED)
-    if cast(Store, store).level() < _FIELD_TTLS_LEVEL:
-        raise CallerError(
-            f"{FIELD_TTLS_NEED} feature level {_FIELD_TTLS_LEVEL}. Upgrade all nodes, and run `quorate level raise`"
-        )
+    require_level_10(store, FIELD_TTLS_NEED)
+
+
+def require_level_10(store: KeyStore, feature: str) -> None:
+    """Raise `CallerError` while the cluster may have nodes of Quorate 0.10, which cannot read what `feature` stores."""
+    if cast(Store, store).level() < 10:
+        raise CallerError(f"{feature} feature level 10. Upgrade all nodes, and run `quorate level raise`")
 
 
 def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:

@@ -20,11 +20,11 @@ from quorate.base import steps
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.limits import EXPIRED_FIELDS_MAX, PUSH_WAIT_MS, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.limits import EXPIRED_FIELDS_MAX, PUSH_WAIT_MS, REQUEST_TIMEOUT_MAX_MS, SHORT_NAME_BYTES_MAX
 from quorate.data.database import Database
 from quorate.data.failures import HAS_REGISTERS
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
-from quorate.data.keys import Key, require_field_ttls, require_streams
+from quorate.data.keys import Key, require_field_ttls, require_level_10, require_streams
 from quorate.data.rights import Need, require
 from quorate.data.transactions.workspace import Workspace
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
@@ -201,10 +201,9 @@ class Session:
 
     async def put(self, request: PutRequest) -> PutResult:
         require(self.account, Need.WRITE, request.bucket)
-        if writes_stream(request.changes):  # Check here, because copies and imports write streams too.
-            require_streams(self.database.store, [(request.bucket, request.key)])
-        elif request.changes and sets_field_ttls(request.changes):
-            require_field_ttls(self.database.store, (request.bucket, request.key))
+        size = _size_of_request(request)
+        if request.changes:
+            self._require_support(request, size)
         if self.workspace is not None and request.changes and not self.in_script:
             for _ in self.workspace.preparing(request):
                 await self.pause()
@@ -215,7 +214,6 @@ class Session:
             request = replace(request, w=max(request.w, self.moved[1].w), strict=True)
         if self.lock_token:
             request = replace(request, lock_token=self.lock_token)
-        size = _size_of_request(request)
         self.hold(size)
         answer: PutResult | Failure
         send = self._take if self.has_left is not _never and request.changes else self.store.put
@@ -251,6 +249,15 @@ class Session:
         self.pushed.clear()
         if not 0 < self.left_ms() < 2 * PUSH_WAIT_MS:
             await self.database.store.transactions().await_waiters(keys)
+
+    def _require_support(self, request: PutRequest, size: int) -> None:
+        """Check that the bucket and the feature level allow these changes. Copies and imports pass here too."""
+        if writes_stream(request.changes):
+            require_streams(self.database.store, [(request.bucket, request.key)])
+        elif sets_field_ttls(request.changes):
+            require_field_ttls(self.database.store, (request.bucket, request.key))
+        if size > SHORT_NAME_BYTES_MAX and any(len(one.name) > 1 + SHORT_NAME_BYTES_MAX for one in request.changes):
+            require_level_10(self.database.store, f"fields and members of over {SHORT_NAME_BYTES_MAX} bytes need")
 
     def _take(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
         """Send the put of a pop or GETDEL, which the store abandons if the client gives up."""

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import CallerError
+from quorate.base.limits import MIB, SHORT_NAME_BYTES_MAX
 from quorate.data.session import Session
 from quorate.node.store import Store
 
@@ -23,6 +24,8 @@ _NUMBER_BITS: Final = 53
 """JavaScript clients cannot represent larger integers exactly."""
 _WAITS_MS: Final = (1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
 """The pauses between checks for a position that was requested from other nodes."""
+_TEXT_MAX: Final = 64 * MIB
+"""Positions that are very long members evict others beyond this total length."""
 
 CURSOR_MAX: Final = (1 << 63) - 1
 CURSOR_CHANNEL: Final = b"\0cursor"
@@ -104,6 +107,9 @@ class ScanCursors:
     def _keep(self, positions: dict[int, _Position], position: _Position) -> None:
         positions[position.number] = position
         if len(positions) > self._cursors_max:
+            del positions[next(iter(positions))]
+        is_long = len(position.text) > SHORT_NAME_BYTES_MAX
+        while is_long and sum([len(one.text) for one in positions.values()]) > _TEXT_MAX:
             del positions[next(iter(positions))]
 
     def _send(self, position: _Position) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple, TypeVar, cast
 
-from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_BYTES_MAX
+from quorate.base.limits import ELEMENTS_BYTES_MAX, SHORT_NAME_BYTES_MAX
 from quorate.data import slices
 from quorate.data.keys import FIELD_TTLS_NEED, Key, require_no_conflicts
 from quorate.data.session import Session
@@ -87,7 +87,7 @@ def assignment(key: Key, field: bytes, value: bytes) -> PutRequest | None:
     """Build the request that `assign` sends for one field, for callers without a session. Returns None if it is too
     large."""
     name = HASH + field
-    if len(field) > ELEMENT_NAME_BYTES_MAX or len(name) + len(value) > ELEMENTS_BYTES_MAX:
+    if len(field) > SHORT_NAME_BYTES_MAX or len(name) + len(value) > ELEMENTS_BYTES_MAX:
         return None
     return PutRequest(*key, changes=(Change(ASSIGN, name, value),))
 

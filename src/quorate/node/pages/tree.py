@@ -17,11 +17,14 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
+from quorate.base.limits import SHORT_NAME_BYTES_MAX
 from quorate.node.pages.page_set import LEAF, PageSet, Row, Rows, row_of
 
 EMPTY: Final = b""
 _LEAF_BYTES: Final = 8_192
 """Large rows end a leaf sooner, so that it rarely exceeds this size. It is part of the stored format."""
+_LONG_KEY_BYTES: Final = SHORT_NAME_BYTES_MAX + 8
+"""A parent repeats the keys of its children, so it has few with longer keys. The 8 bytes are for a score."""
 _FEW_EDITS: Final = 2
 """With at most this many edits, `_edited_in_leaf` is tried first. It is 2 because changing a member's score in a sorted
 set removes one row and adds another."""
@@ -35,7 +38,7 @@ Edits = Mapping[bytes, Row | None]
 def ends_page(level: int, row: Row, fanout: int) -> bool:
     draw = xxh3_64_intdigest(row[0], level)
     if level:
-        return not draw % fanout
+        return not draw % (fanout if len(row[0]) <= _LONG_KEY_BYTES else 2)
     return draw % _LEAF_BYTES < _LEAF_BYTES // fanout + len(row[0]) + len(row[1])
 
 

@@ -95,7 +95,7 @@ def test_set_reads_a_lifetime_alike_with_and_without_other_options(option: str) 
 @pytest.mark.parametrize("before", [["DEL", "k"], ["SET", "k", 2**63 - 2], ["SET", "k", "x"], ["HSET", "k", "f", "v"]])
 def test_increments_and_hset_reply_alike_on_the_direct_and_the_general_path(before: list[Any]) -> None:
     amounts = ["1", "999999999", "9999999999", "0", "007", "-1", "1.5", ""]
-    fields = ["f", "", *["f" * (limits.ELEMENT_NAME_BYTES_MAX + more) for more in (-1, 0, 1)]]
+    fields = ["f", "", *["f" * (limits.SHORT_NAME_BYTES_MAX + more) for more in (-1, 0, 1)]]
     for arguments in (
         ["INCR", "k"],
         ["DECR", "k"],
