@@ -48,3 +48,18 @@ def test_only_a_new_stream_gets_an_error_status(monkeypatch: pytest.MonkeyPatch)
         assert set(cursors[1:]) == {"seen"}
 
     run(story)
+
+
+def test_an_idle_stream_reads_again_only_when_it_is_woken_or_its_wait_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(http: Session) -> None:
+        cursors, reads = fail_polls(monkeypatch, http, False, False, False), []
+
+        def wait_for_feed(bucket: bytes, since_ms: float, timeout_ms: float, reply: Any) -> None:
+            reads.append(len(cursors))
+            reply(len(reads) > 1 and len(cursors) != 2)
+
+        monkeypatch.setattr(http.store.indexes, "wait_for_feed", wait_for_feed)
+        await http.get(PATH, Accept="text/event-stream")
+        assert reads[:8] == [1, 1, 2, 2, 2, 2, 2, 3]
+
+    run(story)
