@@ -72,6 +72,7 @@ UNCHECKED = {
     "kv.snapshot": "returns the whole bucket",
     "randomkey": "picks from one page of at most 1,000 keys",
     "evalsha_ro": "runs like EVAL_RO",
+    "fcall_ro": "runs like EVAL_RO",
 }
 
 PATHS = {
