@@ -17,12 +17,40 @@ from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
 from tests.conftest import Cluster, MakeCluster
+from tests.foreign.installing import installed
 from tests.foreign.job_queues import PROGRAMS
+from tests.foreign.software import DJANGO
 from tests.free_ports import free_ports
 from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("haproxy")]
 CONFIGURATION = Path(__file__).parents[2] / "deploy" / "haproxy.cfg"
+RECIPE = Path(__file__).parents[2] / "docs" / "recipes" / "sessions-and-cache.md"
+DJANGO_SITE = """
+SECRET_KEY, ALLOWED_HOSTS, ROOT_URLCONF = "secret", ["testserver"], "__main__"
+MIDDLEWARE = ["django.contrib.sessions.middleware.SessionMiddleware"]
+
+import django, django.conf
+django.conf.settings.configure(**{name: value for name, value in globals().items() if name.isupper()})
+django.setup()
+from django.core.cache import cache
+from django.http import HttpResponse
+from django.test import Client
+from django.urls import path
+
+def count(request):
+    request.session["views"] = request.session.get("views", 0) + 1
+    cache.set("views", request.session["views"])
+    return HttpResponse(str(cache.get("views")))
+
+urlpatterns, visitor = [path("", count)], Client()
+while True:
+    try:
+        print(visitor.get("/").content.decode(), flush=True)
+    except Exception as error:
+        print(repr(error), flush=True)
+"""
+"""Follows the recipe's settings. One visitor loads a page that counts its views, without a pause."""
 
 
 @pytest.fixture
@@ -100,3 +128,32 @@ def test_celery_survives_the_loss_of_each_node(cluster: Cluster, port: int, tmp_
             cluster.node(number).kill()
             run_job(number)
             cluster.restart(number)
+
+
+@pytest.mark.slow
+def test_django_serves_every_request_while_each_node_is_killed(cluster: Cluster, port: int, tmp_path: Path) -> None:
+    section = RECIPE.read_text(encoding="utf-8").partition("\n## Django\n")[2].partition("\n## ")[0]
+    for command in re.findall(r"^quorate (bucket .*)$", section, re.MULTILINE):
+        cluster.output(*command.split())
+    [settings] = re.findall(r"^```python\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    program = settings.replace("127.0.0.1:7401", f"127.0.0.1:{port}") + DJANGO_SITE
+    python, log = installed(DJANGO, for_node=False) / "bin" / "python", tmp_path / "pages"
+
+    def pages() -> list[str]:
+        return log.read_text().split("\n")[:-1]
+
+    def serve_more() -> None:
+        wanted = len(pages()) + 30
+        eventually("the site serves pages", lambda: len(pages()) >= wanted)
+
+    with log.open("w") as output, subprocess.Popen([python, "-I", "-c", program], stdout=output) as site:
+        try:
+            for number in (1, 2, 3, 1, 2, 3):
+                serve_more()
+                cluster.node(number).kill()
+                serve_more()
+                cluster.restart(number)
+        finally:
+            site.kill()
+    assert [page for page in pages() if not page.isdigit()] == []
+    assert list(map(int, pages())) == list(range(1, len(pages()) + 1))
