@@ -11,8 +11,11 @@ replicas: 3
 # The Secret with QUORATE_SECRET and QUORATE_PASSWORD. Default: the name of the release.
 secret: ""
 
-# The default kind of bucket in a new cluster: siblings, lww or none. Software made for Redis needs none.
+# The default kind of bucket in a new cluster: siblings, lww or none.
 conflicts: ""
+
+# Look like one Redis server, for software made for Redis. Set it at the first installation.
+asRedis: false
 
 # Spread the pods over zones, and place the replicas of each key in different zones.
 # Set it at the first installation. It needs Kubernetes 1.35, which gives each pod the zone label of its machine.

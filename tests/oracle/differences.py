@@ -50,7 +50,6 @@ DIFFERENCES = [
     Difference("modules, `MONITOR`"),
     Difference("the payload of `DUMP`, and the replies of `OBJECT`"),
     Difference("`WAIT`, `WAITAOF`"),
-    Difference("keyspace notifications"),
     Difference("`INCR` returns each number once"),
     Difference("HyperLogLogs"),
     Difference("`SELECT`"),

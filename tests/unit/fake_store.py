@@ -25,6 +25,7 @@ from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.expiry.strings import change_expiry
 from quorate.node.indexes.queries import IndexesDocument
+from quorate.node.notifications.protocol import RedisSettings
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.node.requests import PutRequest
 from quorate.node.restore.merged_backups import Source
@@ -119,6 +120,22 @@ def members_of(client_ports: list[int]) -> list[Member]:
         )
         for number, port in enumerate(client_ports, start=1)
     ]
+
+
+class NoListeners:
+    """The notifications of a cluster in which no client tracks keys or subscribes to their events."""
+
+    interest = 0
+    settings = RedisSettings()
+
+    def attach(self, front_end: object) -> None:
+        pass
+
+    def listen(self, interest: int, reply: Callable[[], None]) -> None:
+        reply()
+
+    def doubt(self) -> None:
+        pass
 
 
 class FakeData:
@@ -376,6 +393,8 @@ class FakeStore:
             reply,
             lambda: Admin({"bucket": bucket.decode(errors="backslashreplace") or None, "ready": False}),
         )
+
+    notifications: Any = NoListeners()
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
         self.published.append((channel, message, sharded))

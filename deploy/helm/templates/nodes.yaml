@@ -79,6 +79,9 @@ spec:
             {{- with .Values.conflicts }}
             - --conflicts={{ . }}
             {{- end }}
+            {{- if .Values.asRedis }}
+            - --as-redis
+            {{- end }}
             {{- if .Values.tls.secret }}
             - --tls-certificate=/tls/tls.crt
             - --tls-key=/tls/tls.key

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.base.keyspace import canonical_name
+
 DATABASES: Final = 16
 BUCKETS: Final = {number: b"redis-db-%d" % number for number in range(1, DATABASES)}
 """Maps the numbers 1 to 15 to the buckets that store those databases."""
@@ -15,3 +17,9 @@ PREFIXES: Final = (b"", *[bucket + b":" for bucket in BUCKETS.values()])
 """By database number: the prefix that turns a key of that database into its `bucket:key` name in database 0."""
 FUNCTIONS: Final = b"redis-functions"
 """The bucket that stores the libraries of FUNCTION LOAD. It is part of no database, so FLUSHALL spares it."""
+NUMBERS: Final = {bucket: number for number, bucket in BUCKETS.items()}
+
+
+def locate(bucket: bytes, key: bytes) -> tuple[int, bytes]:
+    """Return the number of a key's database, and its name there."""
+    return (NUMBERS[bucket], key) if bucket in NUMBERS else (0, canonical_name(bucket, key))

@@ -193,6 +193,10 @@ SUBSCRIPTIONS_MAX: Final = 8_192
 """The most channels and patterns that one client may subscribe to."""
 SUBSCRIPTIONS_BYTES_MAX: Final = 64 * MIB
 """The memory for all subscriptions on a node. Each counts as the length of its name plus `KEY_IN_USE_BYTES`."""
+TRACKED_BYTES_MAX: Final = 128 * MIB
+"""The memory for the keys that a node's clients may have cached. Beyond it, the oldest are invalidated."""
+TRACKED_PREFIXES_MAX: Final = 256
+"""The most prefixes that one client may track."""
 SUBSCRIBER_BYTES_MAX: Final = 32 * MIB
 """A subscriber with more unread bytes than this is disconnected."""
 PIPELINE_PATIENCE_MS: Final = 10_000

@@ -8,9 +8,8 @@ from typing import cast
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import is_same_bucket_epoch
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
-from quorate.base.plain_text import operands
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
-from quorate.dynamo.ring.buckets import is_read_only
+from quorate.dynamo.ring.buckets import is_read_only, needs_serialised
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED
 from quorate.node.store import KeyStore, Store
@@ -29,10 +28,7 @@ def check_element_name(size: int) -> None:
 
 def needs_no_conflicts(bucket: bytes, feature: str) -> CallerError:
     """Return the error for a `feature`, such as "lists need", that an always-writable bucket refuses."""
-    return CallerError(
-        f"{feature} a conflicts=none bucket. Run `quorate bucket set {operands(bucket)} conflicts=none`, or start a "
-        "new cluster with --conflicts none"
-    )
+    return CallerError(needs_serialised(bucket, feature))
 
 
 def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str = "conditions need") -> None:

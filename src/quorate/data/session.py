@@ -5,11 +5,12 @@ It applies the rules that are the same for every command and protocol:
 - Deadline: each request to the store gets the time that is left.
 - Memory: values are charged to the client while the command holds them.
 - Outcome: a command that fails after one of its writes reports "unknown", never "not done".
+- Notifications: its writes are announced when it ends (`events`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from math import ceil
 from typing import Any, Final, NamedTuple, Self, TypeVar, cast
@@ -21,6 +22,7 @@ from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import EXPIRED_FIELDS_MAX, PUSH_WAIT_MS, REQUEST_TIMEOUT_MAX_MS, SHORT_NAME_BYTES_MAX
+from quorate.data import events
 from quorate.data.database import Database
 from quorate.data.failures import HAS_REGISTERS
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
@@ -33,6 +35,7 @@ from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.changes import DROP_EXPIRED, REMOVE, Change, adds_data, sets_field_ttls, writes_stream
 from quorate.node.crdt.elements import HASH
+from quorate.node.notifications.protocol import SUBSCRIBES
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
 from quorate.node.users.users import EVERYTHING, Account
@@ -61,6 +64,13 @@ DEFAULTS: Final = Options()
 
 class Session:
     """The context of one command. A front end overrides `hold`, `reserve`, `renew_rights` and `connected`."""
+
+    command: Sequence[bytes] = ()
+    """The arguments of the Redis command that is running, if any. It determines the names of keyspace events."""
+    client = 0
+    """The id of the Redis client, or 0."""
+    announces = True
+    """False if the session only commits writes that other sessions have noted."""
 
     def __init__(self, database: Database, account: Account = EVERYTHING, options: Options = DEFAULTS) -> None:
         self.database = database
@@ -92,6 +102,8 @@ class Session:
         """The result of the latest `get_before_write`. A pop takes the key's TTL from it."""
         self.pushed: dict[Key, None] = {}
         """The keys with blocked pops that this command has added to. Its forks share this."""
+        self._writes: list[events.Write] = []
+        """The committed writes that are not announced yet. Forks share the list."""
         self._options = options
         self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 
@@ -105,17 +117,30 @@ class Session:
         """Await an operation, and return its result or failure. In a transaction, a failed operation is rolled back."""
         try:
             if self.workspace is None:
-                return await operation
+                result = await operation
+                if self._writes:
+                    self._announce()
+                return result
             with self.workspace.savepoint():
                 return await operation
         except Failed as error:
             failure = error.failure
         except CallerError as error:
             failure = Failure("wrong type" if isinstance(error, WrongType) else "caller", str(error))
+        if self.workspace is None:
+            self._announce()
+            if failure.kind == "unknown":
+                self.database.store.notifications.doubt()
         if self.has_written and self.workspace is None:
             message = f"{self.progress or 'a part of the command is done'}: {failure.message}"
             return replace(failure, kind="unknown", message=message)
         return failure
+
+    def _announce(self) -> None:
+        writes, self._writes[:] = self._writes[:], []
+        notifications = self.database.store.notifications
+        if writes and notifications.interest:
+            events.announce(notifications, writes, self.client)
 
     def hold(self, size: int) -> None:
         """Charge `size` more bytes to the client, or fewer if it is negative, until the command ends."""
@@ -207,13 +232,7 @@ class Session:
         if self.workspace is not None and request.changes and not self.in_script:
             for _ in self.workspace.preparing(request):
                 await self.pause()
-        options = self._options
-        if options is not DEFAULTS:
-            request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
-        if self.moved is not None and self.moved[0] == (request.bucket, request.key) and self.moved[1].w:
-            request = replace(request, w=max(request.w, self.moved[1].w), strict=True)
-        if self.lock_token:
-            request = replace(request, lock_token=self.lock_token)
+        request = self._with_options(request)
         self.hold(size)
         answer: PutResult | Failure
         send = self._take if self.has_left is not _never and request.changes else self.store.put
@@ -229,10 +248,24 @@ class Session:
         self.hold(-size)
         result = _checked(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)
+        if self.announces and self.database.store.notifications.interest:
+            await self._note_put(request, result)
+        elif self.workspace is not None:  # A client may begin to track the key before the commit.
+            self.note((request.bucket, request.key), events.UNNAMED)
         # A put with a condition commits a transaction, which must not wait while it holds its locks.
         if request.changes and not request.condition and self._feeds_waiters(request):
             await self._on_push((request.bucket, request.key))
         return result
+
+    def _with_options(self, request: PutRequest) -> PutRequest:
+        options = self._options
+        if options is not DEFAULTS:
+            request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
+        if self.moved is not None and self.moved[0] == (request.bucket, request.key) and self.moved[1].w:
+            request = replace(request, w=max(request.w, self.moved[1].w), strict=True)
+        if self.lock_token:
+            request = replace(request, lock_token=self.lock_token)
+        return request
 
     async def _on_push(self, key: Key) -> None:
         self.pushed[key] = None
@@ -259,6 +292,22 @@ class Session:
         if size > SHORT_NAME_BYTES_MAX and any(len(one.name) > 1 + SHORT_NAME_BYTES_MAX for one in request.changes):
             require_level_10(self.database.store, f"fields and members of over {SHORT_NAME_BYTES_MAX} bytes need")
 
+    async def _note_put(self, request: PutRequest, result: PutResult) -> None:
+        key, effects = (request.bucket, request.key), events.effects_of(request, result)
+        if self.database.store.notifications.interest & SUBSCRIBES and events.only_removes(effects):
+            left: GetResult | Failure = await steps.Wait(partial(self.store.get, GetRequest(*key)))
+            effects += [events.DELETED] if isinstance(left, GetResult) and not left.found else []
+        self.note(key, effects)
+
+    def note(self, key: Key, effects: Sequence[bytes]) -> None:
+        """Remember what a write has done, in order to announce it when it is committed and the command has ended."""
+        if effects and self.workspace is not None:
+            self.workspace.after_commit.append(partial(self._writes.append, (key, effects, self.command)))
+        elif effects:
+            self._writes.append((key, effects, self.command))
+            if len(self._writes) >= events.WRITES_MAX:
+                self._announce()
+
     def _take(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
         """Send the put of a pop or GETDEL, which the store abandons if the client gives up."""
         if not self.is_register((request.bucket, request.key)):
@@ -274,6 +323,8 @@ class Session:
         result = _checked(answer)
         refused = request.strings_only and result.collection is not None
         self.has_written = self.has_written or (result.done and not refused)
+        if result.done and not refused:
+            self.note((request.bucket, request.key), events.effects_of_expiry(request, result, self.now_ms()))
         return result
 
     async def _when_selected(

@@ -20,6 +20,7 @@ from quorate.node.leases import messages as leases
 from quorate.node.listing import messages as listing
 from quorate.node.membership import messages as membership
 from quorate.node.membership.paxos import protocol as ring_paxos
+from quorate.node.notifications import messages as notifications
 from quorate.node.pages import messages as pages
 from quorate.node.peers import messages as peers
 from quorate.node.regions import messages as regions
@@ -44,6 +45,7 @@ CODEC: Final = Codec(
     leases,
     listing,
     membership,
+    notifications,
     pages,
     peers,
     regions,

@@ -56,6 +56,7 @@ from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.confirmation import confirm_ring
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.service import RingService
+from quorate.node.notifications.service import NotificationService
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.replica.collector import PageCollector
 from quorate.node.pages.replica.transfer import PageTransfer
@@ -209,6 +210,7 @@ class Node:
         self.dropped_buckets.stop()
         self._vacant_buckets.stop()
         self.indexes.stop()
+        self.notifications.expiries.stopped = True
         self.storage.commits.flush()
         self.incarnations.stop()
         stop_trees(self.ports.engine, self.read_only_mode, self.storage)
@@ -256,6 +258,7 @@ class Node:
         self.ring_service.on_connected()
         self.handoff.wake(member)
         self.anti_entropy.wake(member)
+        self.notifications.renew()
 
     def on_disconnected(self, member: int) -> None:
         self.incarnations.on_disconnected(member)
@@ -268,6 +271,7 @@ class Node:
         self.peers.detector.on_disconnected(member, now_ms)
         self.peers.requests.on_disconnected(member)
         self._committer.watches.on_disconnected(member)
+        self.notifications.renew()
 
     def on_removed(self, reason: str) -> None:
         """Stop serving, because a member reports that this node was removed from the cluster."""
@@ -476,7 +480,8 @@ class Node:
     def _make_indexes(self) -> None:
         decisions = self.ring_service.decisions
         self.indexes = IndexService(self.coordinator, self.scanner, self.rings, decisions, self.on_disk_failed)
-        self.ring_service.on_ring += [self.indexes.on_ring, self.newcomers.on_ring]
+        self.notifications = NotificationService(self.coordinator, decisions)
+        self.ring_service.on_ring += [self.indexes.on_ring, self.newcomers.on_ring, self.notifications.on_ring]
 
     def _register_handlers(self) -> None:
         forwarded = ForwardTarget(self.coordinator.parts, self._serve_forwarded).on_forward

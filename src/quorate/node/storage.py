@@ -45,7 +45,7 @@ class NodeStorage(Storage):
         background: BackgroundAdmission,
         on_failure: Callable[[StorageError], None],
     ) -> None:
-        self._node_view = view
+        self._node_view, self._number = view, ports.number
         super().__init__(ports, read_only_mode, view, background, on_failure)
         engine = ports.engine
         self.stamps = StampStore(engine, self.commits)
@@ -54,6 +54,8 @@ class NodeStorage(Storage):
         self.registers = RegisterStore(
             engine, self.commits, self.records, self.pages, self.recent, view, ports.options.sync_transactions
         )
+        self.on_merged: Callable[[bytes], None] | None = None
+        """Called with each key that a copy from repair, a restore or another region has changed for readers."""
         self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)
 
@@ -81,6 +83,10 @@ class NodeStorage(Storage):
             self.registers.learn(key, body, bucket.synced, callback, argument)
         else:
             self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
+        if self.on_merged is not None and self.commits.holds(key):
+            placement = bucket.placement_of(key)
+            if self._number in placement.read_replicas or self._number in placement.copies:
+                self.on_merged(key)
 
     def withholds_records(self) -> bool:
         return self.withheld.may_hold_any()

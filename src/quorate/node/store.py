@@ -26,6 +26,7 @@ from quorate.node.crdt.changes import ALWAYS
 from quorate.node.indexes.declarations import Index, IndexChange
 from quorate.node.indexes.feed_protocol import FeedList, FeedRequest
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexesDocument
+from quorate.node.notifications.protocol import Notifications
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.reports.bucket_sizes import CountRequest, SizesPage, SizesRequest
@@ -242,6 +243,9 @@ class KeyStore(Protocol):
     def serves(self) -> bool:
         """False until this node has received the cluster's ring. Before that, `bucket_properties` may be wrong."""
         ...
+
+    @property
+    def notifications(self) -> Notifications: ...
 
     def count(self, event: str) -> None:
         """Increment the metric `event`. The RESP and HTTP servers use this, for example when GET resolves siblings."""

@@ -141,6 +141,9 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     conflicts: Conflicts | Literal[""] = ""
     """For a new cluster only: the default kind of bucket, `siblings`, `lww` or `none`. With `none`, locks, lists and
     scripts work in every bucket, and every request needs a majority of its replicas. Default: `siblings`."""
+    as_redis: bool = False
+    """Look like one Redis server instead of a Redis Cluster. A new cluster keeps this for all its nodes, and its
+    buckets default to `conflicts=none` and `placement=together`."""
     value_bytes_max: int = VALUE_BYTES_MAX_DEFAULT
     """Largest value that the node accepts, in bytes."""
     clock_skew_max_ms: int = CLOCK_SKEW_MAX_MS
@@ -257,6 +260,11 @@ def check_partitions(partitions: int) -> None:
         raise StartupError(f"partitions must be a power of two from 1 to {SLOTS}; got {partitions}")
 
 
+def check_as_redis(as_redis: bool, conflicts: str) -> None:
+    if as_redis and conflicts not in ("", "none"):
+        raise StartupError(f"--as-redis sets conflicts=none; remove --conflicts {conflicts}")
+
+
 def check_grace(grace_s: int) -> None:
     if not GRACE_MIN_S <= grace_s <= GRACE_MAX_S:
         raise StartupError(f"grace must be from {GRACE_MIN_S} s to {GRACE_MAX_S} s; got {grace_s}")
@@ -327,6 +335,7 @@ def check_configuration(configuration: NodeConfiguration) -> None:
     if configuration.grace_s:
         check_grace(configuration.grace_s)
     decode_secret(configuration.secret)
+    check_as_redis(configuration.as_redis, configuration.conflicts)
     files = (configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
     if any(files) and not all(files):
         raise StartupError("peer_certificate, peer_key and peer_authority belong together: set all of them, or none")

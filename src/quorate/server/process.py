@@ -428,6 +428,7 @@ class NodeProcess:
             memory=node.load.memory,
             first_release_names=node.view.metadata.first_release_names,
         )
+        resp.configured_as_redis = self._configuration.as_redis
         if (self._configuration.kv_get_elements or (3 if self._standing.identity.from_first_release else 4)) == 3:
             resp.presumed_release = first_release.PRESUMED_FIRST
         http = HttpServer(

@@ -58,6 +58,8 @@ class CommitQueue:
         """A hook that returns the secondary index rows to add to a batch of writes. None if no bucket has an index."""
         self.on_writing: Callable[[Iterable[bytes]], None] | None = None
         """A hook that gets the data keys of each batch."""
+        self.observe: Callable[[dict[bytes, bytes | None]], None] | None = None
+        """A hook that gets the records of each batch before they are stored. It may add to the batch by `put_meta`."""
 
     def get(self, key: bytes) -> bytes | None:
         """The stored bytes of a data key, including queued writes. Raises `StorageError`."""
@@ -152,6 +154,8 @@ class CommitQueue:
             derived = None if self.derive is None else self.derive(list(self._queued.items()))
             if self.on_writing is not None:
                 self.on_writing(self._queued)
+            if self.observe is not None and self._queued:
+                self.observe(self._queued)
             batch: list[WriteOperation] = [(_DATA, key, stored) for key, stored in self._queued.items()]
             if derived:
                 batch += derived

@@ -22,7 +22,7 @@ def test_a_shell_reads_suggested_words_back() -> None:
     printed = subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout
     assert printed.split(b"\0")[:-1] == [os.fsencode(name) for name in NAMES]
     assert script.isprintable()
-    assert needs_serialised(b"-a b").endswith("bucket set -- '-a b' conflicts=none")
+    assert "`quorate bucket set -- '-a b' conflicts=none`" in needs_serialised(b"-a b")
 
 
 def test_output_has_no_control_characters_and_no_markup(capsys: pytest.CaptureFixture[str]) -> None:

@@ -398,6 +398,7 @@ def blocking(
 
     def handler(connection: RespConnection, given: list[bytes]) -> None:
         call = Call(connection)
+        call.command = given
         try:
             request = checked(call, given)
         except Failed as error:

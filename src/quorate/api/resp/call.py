@@ -17,7 +17,7 @@ from quorate.api.resp.pipeline import PendingReply
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import split_name
-from quorate.data import slices
+from quorate.data import events, slices
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.dynamo.quorum.requests import PutResult
@@ -35,7 +35,7 @@ class Call(Session):
     def __init__(self, connection: RespConnection) -> None:
         super().__init__(connection.server.database, connection.account)
         self.store = connection.store
-        self.connection = connection
+        self.connection, self.client = connection, connection.number
         self.pending = connection.pending_reply()
         self.resp3 = connection.resp3
         self._login = connection.login
@@ -76,6 +76,7 @@ def encoded(result: bytes | Failure) -> bytes:
 def handler_of(run: DataCommand) -> Handler:
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         call = Call(connection)
+        call.command = arguments
         call.run(run(call, arguments), call.reply)
 
     return handler
@@ -84,6 +85,17 @@ def handler_of(run: DataCommand) -> Handler:
 def session_for(pending: PendingReply) -> Session:
     """Return a session without a check of rights, for a command that has passed that check already."""
     return Session(cast(RespConnection, pending.connection).server.database)
+
+
+def announce_put(pending: PendingReply, request: PutRequest, result: PutResult | Failure) -> None:
+    """Announce a write that has no session."""
+    connection = cast(RespConnection, pending.connection)
+    notifications = connection.server.store.notifications
+    if isinstance(result, PutResult):
+        if effects := events.effects_of(request, result):
+            events.announce(notifications, [((request.bucket, request.key), effects, ())], connection.number)
+    elif result.kind == "unknown":
+        notifications.doubt()
 
 
 def repeat_if_unprepared(
@@ -175,7 +187,7 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
     if denied:
         usage.rejected += 1
         return denied
-    started_ms = clock.monotonic_ms()
+    call.command, started_ms = arguments, clock.monotonic_ms()
     reply = encoded(await call.outcome(command.run(call, arguments)))
     usage.calls += 1
     usage.failed += reply.startswith(b"-")

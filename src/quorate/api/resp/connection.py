@@ -28,6 +28,7 @@ from quorate.api.resp.pipeline import CHANGES, NO_KEYS, SETS, PendingReply, Tick
 from quorate.api.resp.queued_commands import Transaction
 from quorate.api.resp.rights import check_rights, is_known_allowed
 from quorate.api.resp.subscriptions import Subscriber
+from quorate.api.resp.tracking import Tracker
 from quorate.api.sockets import lacks_certificate, peer_closed, take_in_more
 from quorate.base import databases, limits
 from quorate.base.errors import CallerError, Overloaded
@@ -74,6 +75,9 @@ class RespConnection(Client):
         """The commands that the client may run in its current state, such as before AUTH or after SUBSCRIBE."""
         self.held_because = ""  # Why all other commands are refused, or empty.
         self.subscriber: Subscriber | None = None
+        self.tracker: Tracker | None = None  # Set while CLIENT TRACKING is on.
+        self._late: list[bytes] = []  # Messages that arrived during the reply to EXEC.
+        self._late_bytes = 0
         self.transaction: Transaction | None = None  # The commands queued since MULTI.
         self.watched: dict[Key, Context] = {}  # The versions that WATCH has read.
         self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
@@ -122,6 +126,7 @@ class RespConnection(Client):
         if lacks_certificate(transport):
             self._transport.write(replies.error("ERR", "this cluster needs a client certificate"))
         elif self.server.admit(self):
+            self.announces = self.server.announces
             self.log_in(self.server.logins.initial)
             return
         else:
@@ -140,6 +145,7 @@ class RespConnection(Client):
         self.store = self.server.store
         self._read_ahead = bytearray()
         self.end_subscriptions()
+        self.end_tracking()
         for pop in list(self.blocked.values()):
             pop.hand_over()
         while self.deferred:
@@ -188,6 +194,29 @@ class RespConnection(Client):
         pending = PendingReply(self, self.resp3)
         self.pending.append(pending)
         pending.fill(body)
+
+    def push(self, body: bytes) -> bool:
+        """Send a message that answers no command. If the client is too far behind, disconnect it, and return False."""
+        if self.waiting_bytes() + self._late_bytes > limits.SUBSCRIBER_BYTES_MAX:
+            self.pending.clear()
+            self.end_tracking()
+            self.drop("subscribers_dropped")
+            return False
+        if self._late or self._may_be_in_array():
+            self._late.append(body)
+            self._late_bytes += len(body)
+        else:
+            self.reply(body)
+        return True
+
+    def track(self, command: Command, arguments: list[bytes], selected: int | None) -> None:
+        """Record the keys that a script's command reads, if the client keeps a cache."""
+        if self.tracker is not None:
+            self.server.tracking.record(self.tracker, command, arguments, selected)
+
+    def end_tracking(self) -> None:
+        self.server.tracking.end(self.number)
+        self.tracker = None
 
     def after_earlier_commands(self, action: Callable[[], bytes]) -> None:
         """Reply with `action()` once all earlier commands have ended, and hold back later ones until then. Use it for
@@ -358,10 +387,9 @@ class RespConnection(Client):
     def encrypted(self) -> bool:
         return self._transport is not None and self._transport.get_extra_info("sslcontext") is not None
 
-    @property
-    def in_array(self) -> bool:
-        """True while the elements of EXEC's reply are still being produced."""
-        return self._parser.repeats
+    def _may_be_in_array(self) -> bool:
+        """True while an EXEC may be running, or the elements of its reply are still being produced."""
+        return self._parser.repeats or self.runs_alone
 
     @property
     def pipelined(self) -> bool:
@@ -417,8 +445,8 @@ class RespConnection(Client):
     def flush(self) -> None:
         """Write all replies up to the first unfinished one, in a single write."""
         self.flush_due = False
-        if self.subscriber is not None:
-            self.subscriber.send_late()
+        if self._late_bytes and not self._may_be_in_array():
+            self._send_late()
         pending = self.pending
         bodies = []
         while pending:
@@ -521,6 +549,11 @@ class RespConnection(Client):
 
     # Private methods.
 
+    def _send_late(self) -> None:
+        late, self._late, self._late_bytes = self._late, [], 0
+        for body in late:
+            self.reply(body)
+
     def _process(self) -> None:
         """Run the commands that have arrived, as far as the bounds allow."""
         self.read_clock()
@@ -571,6 +604,8 @@ class RespConnection(Client):
         name = arguments[0]
         commands = self.commands
         command = commands.get(name) or commands.get(name.upper())
+        if self.tracker is not None and command is not None:
+            self._track_arrival(self.tracker, command, arguments)
         if command is None:
             self.reply(self._refuse(arguments))
         elif not command.arguments_min <= len(arguments) <= command.arguments_max:
@@ -588,6 +623,13 @@ class RespConnection(Client):
                 self.key_order.alone[key] = pending
         else:
             self.run_in_order(command, arguments)
+
+    def _track_arrival(self, tracker: Tracker, command: Command, arguments: list[bytes]) -> None:
+        tracking, table = self.server.tracking, self.server.commands
+        if self.transaction is not None:
+            tracking.on_command(tracker, [(table.all[one[0].upper()], one) for one in self.transaction.commands])
+        elif command.name != "multi" and command.arguments_min <= len(arguments) <= command.arguments_max:
+            tracking.on_command(tracker, [(command, arguments)])
 
     def _refuse(self, arguments: list[bytes]) -> bytes:
         """Return the reply to a command that the client cannot run in its current state. After MULTI, queue it."""

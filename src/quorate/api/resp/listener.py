@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Any, Final, cast
 
 from quorate.api.audit import Audit
 from quorate.api.logins import Logins
@@ -22,12 +22,16 @@ from quorate.api.resp.scripting.libraries import Libraries
 from quorate.api.resp.scripting.scripts import CHANNEL, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.topology import Topology
+from quorate.api.resp.tracking import Tracking
 from quorate.api.sockets import Timeouts
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.failure import Failure
 from quorate.base.measures import Measures
 from quorate.base.ports import Cancellable, Clock, Scheduler
 from quorate.data.database import Database
+from quorate.node.notifications.messages import Changed
+from quorate.node.notifications.protocol import LEVEL, SUBSCRIBES, TRACKS
 from quorate.node.reports.activity import Activity
 from quorate.node.reports.command_log import CommandLog
 from quorate.node.reports.compaction import Compactions
@@ -109,7 +113,6 @@ class RespListener:
         self.started_ms = self.now_ms = clock.monotonic_ms()  # Updated by each sweep, which is enough for time limits.
         self.topology = Topology(store)
         self.subscriptions = Subscriptions()
-        store.on_published(self._on_published)
         self.scan_cursors = ScanCursors(store, limits.SCAN_CURSORS_MAX)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.scripts, self.libraries = Scripts(), Libraries(store, self.database)
@@ -130,6 +133,19 @@ class RespListener:
         self._flush_due: list[Client] = []
         self._closed = self._sweep_was_late = False
         self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
+        self._attach()
+
+    def _attach(self) -> None:
+        """Begin to receive what other nodes publish and announce."""
+        self.tracking = Tracking(self.store, self.scheduler, cast(Any, self.connections))
+        self.announces = self.configured_as_redis = False
+        self.store.on_published(self._on_published)
+        self.store.notifications.attach(self)
+
+    @property
+    def as_redis(self) -> bool:
+        """True if this node presents the cluster as one Redis server."""
+        return self.configured_as_redis or self.store.notifications.settings.as_redis
 
     def command_table(self) -> CommandTable:
         raise NotImplementedError
@@ -147,7 +163,37 @@ class RespListener:
         for connection in list(self.connections.values()):
             connection.abort()
 
+    # Methods for the node (`node.notifications.protocol.FrontEnd`).
+
+    def set_announcing(self, announces: bool) -> None:
+        if announces != self.announces:
+            self.announces = announces
+            for connection in self.connections.values():
+                connection.announces = announces
+
+    def interest(self) -> int:
+        return TRACKS * bool(self.tracking.trackers) + SUBSCRIBES * bool(self.subscriptions.to_keyspace)
+
+    def on_changes(self, changes: list[Changed]) -> None:
+        self.tracking.on_changes(changes)
+        for change in changes:
+            if change.event and self.subscriptions.to_keyspace:
+                self.subscriptions.notify(change.bucket, change.key, change.event, change.channels)
+
+    def on_lost(self) -> None:
+        self.tracking.flush()
+
+    def answer(self, question: list[bytes]) -> list[bytes]:
+        raise NotImplementedError
+
     # Methods for connections.
+
+    def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None]) -> None:
+        """Have the other nodes `answer` a question about their clients, if the cluster looks like one server."""
+        if self.as_redis and self.store.level() >= LEVEL:
+            self.store.notifications.ask(question, reply)
+        else:
+            reply([])
 
     def admit(self, connection: Client) -> bool:
         """Register a new connection, or return False. At the limit, the oldest one that has not authenticated is

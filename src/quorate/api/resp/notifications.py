@@ -1,7 +1,7 @@
-"""Keyspace notifications, for the buckets that have a change feed.
+"""Keyspace notifications below feature level 10, where nodes cannot announce their writes (`node.notifications`).
 
-While a client of this node subscribes to such channels, the node reads the feeds from `now`, and turns each change into
-messages for its own subscribers. Without subscribers this costs nothing.
+While a client of this node subscribes to such channels, the node reads all change feeds from `now`, and turns each
+change into messages for its own subscribers.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from functools import partial
 from typing import Final
 
 from quorate.api.resp.listener import RespListener
-from quorate.base import databases, steps
+from quorate.base import steps
 from quorate.base.failure import Failure
-from quorate.base.keyspace import canonical_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds
 from quorate.data.session import Session
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.node.indexes.feed_protocol import NOW, POLL_MS, Repeats
+from quorate.node.notifications.protocol import LEVEL
 
 AGE_MAX_MS: Final = 60_000
 """An older write appears in the feed only because its key has moved to another replica, so it sends no event."""
@@ -26,7 +26,7 @@ AGE_MAX_MS: Final = 60_000
 def begin_notifications(server: RespListener) -> None:
     """Start following the feeds if a client has subscribed to keyspace notifications."""
     subscriptions = server.subscriptions
-    if subscriptions.to_keyspace and not subscriptions.notifying:
+    if subscriptions.to_keyspace and not subscriptions.notifying and server.store.level() < LEVEL:
         subscriptions.notifying = True
         steps.run(_Notifications(server).run(), lambda _: None)
 
@@ -39,7 +39,7 @@ class _Notifications:
 
     async def run(self) -> None:
         server = self._server
-        while server.subscriptions.to_keyspace:
+        while server.subscriptions.to_keyspace and server.store.level() < LEVEL:
             for bucket in server.store.indexes.feeds():
                 if bucket not in self._followed:
                     self._followed.add(bucket)
@@ -68,12 +68,5 @@ class _Notifications:
                 for change in page.changes:
                     age_ms = session.now_ms() - (change.result.context.time >> LOGICAL_BITS)
                     if (change.event == "expired" or age_ms < AGE_MAX_MS) and repeats.is_new(change.key, change.state):
-                        self._notify(bucket, change)
+                        server.subscriptions.notify(bucket, change.key, change.event.encode(), b"KE")
                 await feeds.wait(session, server.store, bucket, page)
-
-    def _notify(self, bucket: bytes, change: feeds.KeyChange) -> None:
-        prefix, event = bucket + b":", change.event.encode()
-        number = databases.PREFIXES.index(prefix) if prefix in databases.PREFIXES else 0
-        name = change.key if number else canonical_name(bucket, change.key)
-        self._server.subscriptions.deliver(b"__keyspace@%d__:%b" % (number, name), event, False, bucket)
-        self._server.subscriptions.deliver(b"__keyevent@%d__:%b" % (number, event), name, False, bucket)

@@ -299,6 +299,7 @@ class Pipeline:
         self.in_flight_max = limits.PIPELINE_REQUESTS_MAX  # Reduced for a while after the node was overloaded.
         self.held_bytes = 0
         self.flush_due = False
+        self.announces = False  # True while any node listens for changed keys. Fast paths check only this.
 
     def finish(self, ticket: Ticket, body: bytes) -> None:
         """Release a finished command's keys and memory, and start the commands that waited for it."""

@@ -78,7 +78,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "script": Need.NOTHING,  # Each command of a script is checked separately.
     "function": _on_libraries,
     **dict.fromkeys(("readonly", "readwrite", "asking", "command", "info", "time", "role", "lastsave"), Need.NOTHING),
-    **dict.fromkeys(("cluster", "kv.cluster", "kv.ring"), Need.NOTHING),
+    **dict.fromkeys(("cluster", "kv.cluster", "kv.ring", "wait", "waitaof"), Need.NOTHING),
     "client": _second({b"LIST": Need.ADMIN, b"KILL": Need.ACTION}, Need.NOTHING),
     # Channels.
     **dict.fromkeys(("unsubscribe", "punsubscribe", "sunsubscribe"), Need.NOTHING),

@@ -6,17 +6,16 @@ from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command, CommandTable
-from quorate.api.resp.commands import ALL_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION
+from quorate.api.resp.commands import ALL_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION, clients, pubsub
 from quorate.api.resp.commands.refused import refusal
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.pipeline import NO_KEYS, Ticket
 from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
+from quorate.api.resp.tracking import IDS_PER_NODE
 from quorate.base.errors import CallerError
 from quorate.data.rights import Need
 
-_IDS_PER_NODE: Final = 10**11
-"""Client ids differ between nodes, or CLIENT KILL through a load balancer could hit the wrong client."""
 ARGUMENTS_SHOWN: Final = 8
 SHOWN_OF: Final = {"kv.user": 4}
 """How many arguments the audit log shows of commands whose further arguments are secret."""
@@ -87,8 +86,14 @@ class RespServer(RespListener):
     def command_table(self) -> CommandTable:
         return _COMMANDS
 
+    def answer(self, question: list[bytes]) -> list[bytes]:
+        try:
+            return pubsub.answer(self, question) or clients.answer(self, question)
+        except (CallerError, ValueError):
+            return []  # The asking node has already checked its client's arguments.
+
     def connect(self) -> RespConnection:
         """Create the protocol object of a new connection. This is the factory for `loop.create_server`."""
         self.connections_made += 1
-        first_id = max(0, self.store.self_number() - 1) * _IDS_PER_NODE
+        first_id = max(0, self.store.self_number() - 1) * IDS_PER_NODE
         return RespConnection(self, first_id + self.connections_made, self.commands.before_login)

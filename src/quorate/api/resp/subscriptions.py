@@ -8,13 +8,11 @@ As in Redis, a subscriber that falls too far behind is disconnected.
 
 from __future__ import annotations
 
-from collections import deque
 from typing import Final, Protocol
 
 from quorate.api.resp import replies
-from quorate.api.resp.pipeline import PendingReply
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL
-from quorate.base import limits
+from quorate.base import databases, limits
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
@@ -48,30 +46,19 @@ class Receiver(Protocol):
 
     account: Account
     resp3: bool
-    pending: deque[PendingReply]
 
-    @property
-    def in_array(self) -> bool: ...
-
-    def waiting_bytes(self) -> int: ...
-
-    def reply(self, body: bytes) -> None: ...
-
-    def drop(self, event: str) -> None: ...
+    def push(self, body: bytes) -> bool: ...
 
 
 class Subscriber:
     """A connection with subscriptions."""
 
-    __slots__ = ("_late", "_late_bytes", "connection", "names")
+    __slots__ = ("connection", "names")
 
     def __init__(self, connection: Receiver) -> None:
         self.connection = connection
         self.names: tuple[dict[bytes, None], ...] = ({}, {}, {})
         """The client's channels, patterns and sharded channels, indexed by kind."""
-        self._late: list[bytes] = []
-        """Messages that arrived during the reply to EXEC."""
-        self._late_bytes = 0
 
     def count(self, kind: int) -> int:
         """Return the number of subscriptions that a confirmation of this kind reports."""
@@ -81,27 +68,6 @@ class Subscriber:
     @property
     def subscriptions(self) -> int:
         return sum(map(len, self.names))
-
-    def push(self, body: bytes) -> bool:
-        """Send a message. If the client is too far behind, disconnect it instead, and return False."""
-        connection = self.connection
-        if connection.waiting_bytes() + self._late_bytes > limits.SUBSCRIBER_BYTES_MAX:
-            connection.pending.clear()
-            connection.drop("subscribers_dropped")
-            return False
-        if connection.in_array:
-            self._late.append(body)
-            self._late_bytes += len(body)
-        else:
-            connection.reply(body)
-        return True
-
-    def send_late(self) -> None:
-        """Send the messages that were held back, once the reply to EXEC is complete."""
-        if self._late and not self.connection.in_array:
-            late, self._late, self._late_bytes = self._late, [], 0
-            for body in late:
-                self.connection.reply(body)
 
     def may_stay(self, account: Account) -> bool:
         """True if `account` has the right to all of this client's subscriptions."""
@@ -122,7 +88,7 @@ class Subscriptions:
         self.to_keyspace = 0
         """How many subscriptions are to keyspace notifications."""
         self.notifying = False
-        """True while `notifications` is following the change feeds."""
+        """True while `notifications` is following the change feeds, below feature level 10."""
 
     def check_room(self, subscriber: Subscriber, kind: int, names: list[bytes]) -> None:
         """Raise `CallerError` if subscribing to these channels would exceed a limit."""
@@ -139,7 +105,7 @@ class Subscriptions:
             return
         subscriber.names[kind][name] = None
         self._held_bytes += _held_bytes(name)
-        self.to_keyspace += name.startswith(_KEYSPACE)
+        self.to_keyspace += _may_get_events(kind, name)
         self.subscribers[kind].setdefault(name, {})[subscriber] = None
         if kind == PATTERN and name not in self._prefixes:
             self._prefixes[name] = literal_prefix(name)
@@ -149,7 +115,7 @@ class Subscriptions:
             return
         del subscriber.names[kind][name]
         self._held_bytes -= _held_bytes(name)
-        self.to_keyspace -= name.startswith(_KEYSPACE)
+        self.to_keyspace -= _may_get_events(kind, name)
         others = self.subscribers[kind][name]
         del others[subscriber]
         if not others:
@@ -174,6 +140,14 @@ class Subscriptions:
                 received += self._push(PATTERN, pattern, [pattern, channel, message], about)
         return received
 
+    def notify(self, bucket: bytes, key: bytes, event: bytes, channels: bytes) -> None:
+        """Send a keyspace event to the subscribers on this node. `channels` has K, E or both."""
+        database, name = databases.locate(bucket, key)
+        if b"K" in channels:
+            self.deliver(b"__keyspace@%d__:%b" % (database, name), event, False, bucket)
+        if b"E" in channels:
+            self.deliver(b"__keyevent@%d__:%b" % (database, event), name, False, bucket)
+
     def count(self, channel: bytes, sharded: bool) -> int:
         """How many subscribers on this node would receive a message."""
         count = len(self.subscribers[SHARDED if sharded else CHANNEL].get(channel, ()))
@@ -192,7 +166,11 @@ class Subscriptions:
         encoded = replies.array([replies.bulk(part) for part in (_MESSAGES[kind], *parts)])
         pushed = replies.push(encoded)
         allowed = [one for one in subscribers if not about or one.connection.account.reads(about)]
-        return sum([one.push(pushed if one.connection.resp3 else encoded) for one in allowed])
+        return sum([one.connection.push(pushed if one.connection.resp3 else encoded) for one in allowed])
+
+
+def _may_get_events(kind: int, name: bytes) -> bool:
+    return name.startswith(_KEYSPACE) or (kind == PATTERN and _KEYSPACE.startswith(literal_prefix(name)))
 
 
 def _held_bytes(name: bytes) -> int:

@@ -85,6 +85,7 @@ def plan_cluster(
     grace_s: int | None = None,
     workers: int | None = None,
     conflicts: Conflicts | None = None,
+    as_redis: bool | None = None,
 ) -> LocalCluster:
     """Return the cluster in `path`, or create one there. An option that is None keeps its stored or default value.
 
@@ -104,7 +105,7 @@ def plan_cluster(
     if known is None:
         _refuse_orphans(path)
         members = _members(nodes or NODES_DEFAULT, workers or 1, port or PORT_DEFAULT)
-        cluster = _create(members, engine, partitions, password, grace_s, conflicts)
+        cluster = _create(members, engine, partitions, password, grace_s, conflicts, bool(as_redis))
         write_cluster_file(cluster_path, cluster)
         return LocalCluster(path, cluster, created=True)
     hosts = [len(workers_there) for _, workers_there in by_host(known.ring.members, lambda one: (one.name, one.host))]
@@ -118,6 +119,8 @@ def plan_cluster(
         "--conflicts": (conflicts, known.conflicts or "siblings"),
     }
     _refuse_changes(path, has)
+    if as_redis and not known.as_redis:
+        raise StartupError(f"the cluster in {path} was created without --as-redis. Leave it out, or use another --data")
     if password is not None and password != known.password:
         known = msgspec.structs.replace(known, password=password)
         write_cluster_file(cluster_path, known)
@@ -136,6 +139,7 @@ def _create(
     password: str | None,
     grace_s: int | None,
     conflicts: Conflicts | None,
+    as_redis: bool,
 ) -> ClusterFile:
     if partitions is not None:
         check_partitions(partitions)
@@ -149,7 +153,7 @@ def _create(
         ):
             bind(address, what).close()
     return found_cluster(
-        new_id(), members, partitions or 0, engine or "", password or "", "", grace_s or 0, conflicts or ""
+        new_id(), members, partitions or 0, engine or "", password or "", "", grace_s or 0, conflicts or "", as_redis
     )
 
 

@@ -75,8 +75,12 @@ from quorate.server.directory.data_directory import WORKERS_FILE
 @click.option("--grace", "grace_s", type=Duration(), help="Time that a new cluster keeps tombstones.")
 @click.option(
     "--conflicts", type=click.Choice(["siblings", "lww", "none"]),
-    help="Default kind of bucket in a new cluster. Choose none for software made for Redis: locks, lists and scripts "
-    "then work, but every request needs a majority of its replicas.  [default: siblings]",
+    help="Default kind of bucket in a new cluster.  [default: siblings]",
+)  # fmt: skip
+@click.option(
+    "--as-redis", is_flag=True, default=None,
+    help="Look like one Redis server. In a new cluster, locks, lists and scripts then work in every bucket, and every "
+    "request needs a majority of its replicas.",
 )  # fmt: skip
 @click.option("--log-format", type=click.Choice(["text", "json"]), help="How log lines are written.  [default: text]")
 @click.option(

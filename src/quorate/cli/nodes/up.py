@@ -24,7 +24,7 @@ _KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
 
 @click.command(
     "up",
-    epilog="\b\nExamples:\n  quorate up\n  quorate up --conflicts none\n"
+    epilog="\b\nExamples:\n  quorate up\n  quorate up --as-redis\n"
     "  quorate up --nodes 5 --port 8400 --data /tmp/five --engine memory\n"
     "  quorate up --nodes 3 --workers 2 --data /tmp/six",
 )
@@ -54,8 +54,12 @@ _KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
 )  # fmt: skip
 @click.option(
     "--conflicts", type=click.Choice(["siblings", "lww", "none"]),
-    help="Default kind of bucket in a new cluster. Choose none for software made for Redis: locks, lists and scripts "
-    "then work, but every request needs a majority of its replicas.  [default: siblings]",
+    help="Default kind of bucket in a new cluster.  [default: siblings]",
+)  # fmt: skip
+@click.option(
+    "--as-redis", is_flag=True, default=None,
+    help="Look like one Redis server. In a new cluster, locks, lists and scripts then work in every bucket, and every "
+    "request needs a majority of its replicas.",
 )  # fmt: skip
 @cluster_password_option
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON lines on stdout, for programs.")
@@ -68,6 +72,7 @@ def up_command(
     partitions: int | None,
     grace_s: int | None,
     conflicts: Any,
+    as_redis: bool | None,
     password: str | None,
     as_json: bool,
 ) -> int:
@@ -76,7 +81,7 @@ def up_command(
     Run it again with the same --data to resume the same cluster.
     """
     keep_private()
-    plan = plan_cluster(data, nodes, port, engine, partitions, password, grace_s, workers, conflicts)
+    plan = plan_cluster(data, nodes, port, engine, partitions, password, grace_s, workers, conflicts, as_redis)
     close_to_others(plan.path)
     environment = {name: value for name, value in os.environ.items() if name not in _KEPT_FROM_NODES}
     options = RunOptions("node", environment, as_events=as_json, controlled=True)
@@ -114,5 +119,5 @@ def _suggestions(client_address: str, has_password: bool) -> list[str]:
         f"{program} put carts alice '{{\"milk\": 1}}' --type application/json{node}{password}",
         f"{program} get carts alice{node}{password}",
         f"{program} status{node}{password}",
-        f"redis-cli -c -p {port}{' --askpass' if has_password else ''} set carts:bob hello",
+        f"redis-cli -p {port}{' --askpass' if has_password else ''} set carts:bob hello",
     ]

@@ -16,7 +16,6 @@ from quorate.data.session import Failed
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.workspace import Workspace
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Context
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import CommitResult
@@ -29,7 +28,7 @@ async def commit(attempts: Attempts, workspace: Workspace, writes: list[PutReque
     try:
         result = await _write(attempts, writes, workspace.versions())
     except Failed as failed:
-        if _has_changed_kind(failed.failure, writes):
+        if _has_changed_kind(failed.failure):
             raise Failed(CHANGED_KIND) from failed
         raise
     if result.done:
@@ -38,9 +37,9 @@ async def commit(attempts: Attempts, workspace: Workspace, writes: list[PutReque
     return result
 
 
-def _has_changed_kind(failure: Failure, writes: list[PutRequest]) -> bool:
+def _has_changed_kind(failure: Failure) -> bool:
     """True if a write's condition was refused because its bucket has become always writable."""
-    return any(failure.message == needs_serialised(write.bucket) for write in writes)
+    return failure.message.startswith("conditions need a conflicts=none bucket")  # Quorate 0.10 begins it alike.
 
 
 async def _write(attempts: Attempts, writes: list[PutRequest], reads: dict[Key, Context]) -> PutResult | CommitResult:

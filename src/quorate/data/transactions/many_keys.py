@@ -20,13 +20,14 @@ from msgspec.structs import replace
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.data.events import effects_of
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_writable
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.attempts import CONTENDED, Attempts
 from quorate.data.transactions.runner import atomically
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import DELETE, IF_UNCHANGED
 from quorate.node.requests import PutRequest
@@ -158,6 +159,10 @@ async def _write_together(session: Session, writes: Sequence[PutRequest], within
         puts[0] = replace(puts[0], context=context, condition=IF_UNCHANGED)
         result = await attempts.write_all(puts, {})
         if result.done:
+            if database.store.notifications.interest:
+                outcomes = dict(zip(keys, [(int(existed),), *result.outcomes], strict=False))
+                for key, write in by_key.items():
+                    session.note(key, effects_of(write, PutResult(context, 1, outcomes.get(key, ()))))
             return existed + result.outcomes.count((1,))
         if within_ms and database.clock.monotonic_ms() > ends_ms:
             raise Failed(CONTENDED)

@@ -31,6 +31,7 @@ from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.crdt.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
 from quorate.node.crdt.elements import EXPIRY, value_elements
 from quorate.node.expiry.key_epochs import lives
+from quorate.node.notifications.protocol import Notifications
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import is_paged, joined, roots_of
 from quorate.node.pages.long_edits import built_in_steps
@@ -288,6 +289,10 @@ class Workspace:
 
     def transactions(self) -> Transactions:
         return self._store.transactions()
+
+    @property
+    def notifications(self) -> Notifications:
+        return self._store.notifications
 
     def count(self, event: str) -> None:
         self._store.count(event)

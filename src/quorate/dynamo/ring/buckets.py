@@ -289,14 +289,11 @@ class BucketTable(msgspec.Struct, frozen=True):
         )
 
 
-def needs_serialised(bucket: bytes) -> str:
-    """Return the error message for a conditional write to a bucket without `conflicts=none`, including the remedy."""
-    name = bucket.decode(errors="backslashreplace")
+def needs_serialised(bucket: bytes, feature: str = "conditions need") -> str:
+    """Return the error message for a `feature`, such as "lists need", that an always-writable bucket refuses."""
     return (
-        f"conditions need a conflicts=none bucket, and '{name}' is always writable: two clients could both meet the "
-        "same condition. Such a bucket fails requests unless a majority of the replicas is reachable. For all buckets "
-        "of a new cluster, give --conflicts none to quorate up or quorate start. For this bucket: "
-        f"quorate bucket set {operands(bucket)} conflicts=none"
+        f"{feature} a conflicts=none bucket. Run `quorate bucket set {operands(bucket)} conflicts=none`, or start a "
+        "new cluster with --as-redis"
     )
 
 

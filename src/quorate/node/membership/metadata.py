@@ -38,6 +38,7 @@ from quorate.node.membership.regions import (
     sizes_of,
 )
 from quorate.node.membership.secrets import ACCEPTED_MAX, ClusterSecret
+from quorate.node.notifications.protocol import RedisSettings
 from quorate.node.transactions.traces import Traces
 from quorate.node.users.users import USERS_MAX, User, without_passwords
 
@@ -46,6 +47,7 @@ PAST_MAX: Final = 32
 """The number of earlier rings whose digests a ring keeps."""
 BUCKETS_MAX = 10_000
 """The most buckets that may have settings of their own."""
+_REDIS_DEFAULTS: Final = RedisSettings()
 
 
 class Migration(msgspec.Struct, frozen=True):
@@ -90,6 +92,12 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     migration: Migration | msgspec.UnsetType = msgspec.UNSET
     """Set only in a cluster that was upgraded from an older release. Quorate 0.10 does not know this field, and drops
     it from the rings that it proposes."""
+    used_redis: RedisSettings | msgspec.UnsetType = msgspec.UNSET
+    """The field behind the property `redis`. It needs feature level 10."""
+
+    @property
+    def redis(self) -> RedisSettings:
+        return _REDIS_DEFAULTS if self.used_redis is msgspec.UNSET else self.used_redis
 
     @property
     def switching(self) -> dict[bytes, int]:

@@ -33,6 +33,11 @@ class NodeHandoff(Handoff):
         else:
             super()._send(delivery, stored_key, stored, hint)
 
+    def _delivered(self, delivery: Delivery, stored_key: bytes, stored: bytes) -> None:
+        if self._node.storage.on_merged is not None:
+            self._node.storage.on_merged(split_hint_key(stored_key)[1])
+        super()._delivered(delivery, stored_key, stored)
+
     def _withholds(self, key: bytes, hint: Hint) -> bool:
         """True if `key` must not be sent to other nodes, because it may hold only part of a transaction
         (`node.transactions.withheld`)."""

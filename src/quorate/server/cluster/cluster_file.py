@@ -37,7 +37,8 @@ from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.secrets import ClusterSecret, newest
-from quorate.server.configuration import EngineName, decode_secret
+from quorate.node.notifications.protocol import RedisSettings
+from quorate.server.configuration import EngineName, check_as_redis, decode_secret
 from quorate.server.directory.json_files import read_as, reason, write_document
 
 SECRET_BYTES = 32
@@ -82,6 +83,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
     """The default kind of bucket in the ring of a new cluster. Later rings carry it in `decided`."""
     placement: PlacementMode | msgspec.UnsetType = msgspec.UNSET
     """The default placement in the ring of a new cluster. It needs feature level 10."""
+    as_redis: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if a new cluster presents itself as one Redis server."""
 
     @property
     def cluster_id(self) -> str:
@@ -111,7 +114,9 @@ class ClusterFile(msgspec.Struct, frozen=True):
         """The metadata of a new cluster, without its level."""
         defaults = BucketSettings(conflicts=self.conflicts or None, placement=self.placement or None)
         buckets = BucketTable(copies_for(hosts_of(self.ring.members)), defaults)
-        return ClusterMetadata(staged(self.ring), buckets, secrets=[ClusterSecret(self.secret, self.membership_key)])
+        redis = RedisSettings(as_redis=True) if self.as_redis else msgspec.UNSET
+        secret = ClusterSecret(self.secret, self.membership_key)
+        return ClusterMetadata(staged(self.ring), buckets, secrets=[secret], used_redis=redis)
 
     def member_named(self, name: str) -> Member:
         """The member of this name; raises `StartupError`."""
@@ -161,12 +166,13 @@ def found_cluster(
     secret: str = "",
     grace_s: int = 0,
     conflicts: Conflicts | Literal[""] = "",
-    placement: PlacementMode | Literal[""] = "",
+    as_redis: bool = False,
 ) -> ClusterFile:
     """Return the file of a new cluster of `members`. Arguments that are 0 or empty get defaults, or a random secret.
 
     Raises `StartupError` if these members cannot form a cluster.
     """
+    check_as_redis(as_redis, conflicts)
     try:
         ring = create_ring(cluster_id, members, partitions or PARTITIONS_DEFAULT, copies_for(hosts_of(members)))
     except CallerError as error:
@@ -180,8 +186,9 @@ def found_cluster(
         new=True,
         membership_key=secrets.token_hex(SECRET_BYTES),
         feature_level=FEATURE_LEVEL_MAX,
-        conflicts=conflicts or msgspec.UNSET,
-        placement=placement or msgspec.UNSET,
+        conflicts="none" if as_redis else conflicts or msgspec.UNSET,
+        placement="together" if as_redis else msgspec.UNSET,
+        as_redis=as_redis or msgspec.UNSET,
     )
 
 

@@ -319,6 +319,7 @@ def make_cluster(configuration: NodeConfiguration, nodes: Sequence[tuple[str, Ma
         configuration.secret,
         configuration.grace_s,
         configuration.conflicts,
+        configuration.as_redis,
     )
 
 

@@ -81,6 +81,7 @@ class Application(NamedTuple):
     partitions: int = 0
     grace_s: int = 0
     conflicts: Conflicts | Literal[""] = ""
+    as_redis: bool = False
 
 
 def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory, attached: bool) -> Became | None:
@@ -217,6 +218,7 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Appli
         partitions=configuration.partitions,
         grace_s=configuration.grace_s,
         conflicts=configuration.conflicts,
+        as_redis=configuration.as_redis,
     )
 
 
@@ -407,6 +409,7 @@ class Waiting:
             application.secret,
             application.grace_s,
             application.conflicts,
+            application.as_redis,
         )
         log.info("creating cluster %s with %s", cluster.cluster_id, ", ".join(member.name for member in members))
         own = members[0]

@@ -98,7 +98,9 @@ class Reloading:
         known = self.settings()
         unknown = [name for name in changes if name not in known]
         if unknown:
-            raise CallerError(f"'{unknown[0][:64]}' cannot be changed while the node runs. Only {', '.join(known)} can")
+            exists = unknown[0] in NodeConfiguration.__struct_fields__
+            why = "cannot be changed while the node runs" if exists else "is not a setting of Quorate"
+            raise CallerError(f"'{unknown[0][:64]}' {why}. CONFIG SET takes notify-keyspace-events, {', '.join(known)}")
         values = {
             name: list(filter(None, text.split(","))) if name == "http_hosts" else text
             for name, text in changes.items()

@@ -227,7 +227,7 @@ def test_commands_about_the_connection() -> None:
     assert b"id=1 addr=127.0.0.1:50000 laddr= name=me " in session.call("CLIENT", "INFO")
     assert session.call("CLIENT", "LIST").count(b"\n") == 1
     assert "no spaces" in session.error("CLIENT", "SETNAME", "a b")
-    assert "'CLIENT TRACKING' with 1 arguments is not supported" in session.error("CLIENT", "TRACKING", "ON")
+    assert "'CLIENT PAUSE' with 1 arguments is not supported" in session.error("CLIENT", "PAUSE", "1")
     assert session.call("RESET") == b"RESET"
     assert session.call("CLIENT", "GETNAME") is None
 

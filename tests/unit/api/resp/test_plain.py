@@ -184,7 +184,6 @@ def test_what_cannot_be_honoured_is_refused(arguments: list[str], message: str) 
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
-        ("WAIT", "KV.PUT with W"),
         ("MIGRATE", "quorate export"),
         ("MSETEX", "use SET for each"),
         ("SHUTDOWN", "quorate"),
@@ -194,11 +193,6 @@ def test_other_commands_of_redis_are_refused_with_the_reason(name: str, reason: 
     error = Session().error(name, "x", "y")
     assert error.startswith(f"ERR '{name}' is not supported: ")
     assert reason in error
-
-
-def test_keyspace_events_are_refused_without_a_change_feed() -> None:
-    assert "quorate feed on" in Session().error("CONFIG", "SET", "Notify-Keyspace-Events", "KEA")
-    assert Session().call("CONFIG", "GET", "notify-*") == [b"notify-keyspace-events", b""]
 
 
 def test_an_unknown_command_is_quoted_safely() -> None:

@@ -122,7 +122,7 @@ def test_it_is_refused_beside_nodes_of_the_last_release() -> None:
 
 
 def test_a_new_cluster_can_have_it_as_its_default() -> None:
-    file = found_cluster("c", [member(1)], 16, placement="together")
+    file = found_cluster("c", [member(1)], 16, as_redis=True)
     assert of_value(file.founding()).buckets.properties(b"any").pin == 0
 
 

@@ -13,7 +13,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.node.store import MembershipChange
 from quorate.node.transactions.protocol import APPLY
-from tests.unit.cluster_client import call, server_of
+from tests.unit.cluster_client import ClusterClient, call, server_of
 from tests.unit.indexed_bucket import KEYS, change_something, create, fill, put, rows
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import FakeTransport, Session, command, parse_replies
@@ -195,13 +195,15 @@ def test_cursors_that_cannot_be_honoured_are_refused() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_each_change_and_expiry_is_notified_once(conflicts: Any) -> None:
-    cluster = MembershipCluster(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
+@pytest.mark.parametrize("level", [9, 10])
+def test_each_change_and_expiry_is_notified_once(conflicts: Any, level: int) -> None:
+    cluster = MembershipCluster(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"), level=level)
     turn_on(cluster)
     server, transport = server_of(cluster, 2), FakeTransport()
     connection = server.connect()
     connection.connection_made(transport)
     connection.data_received(command("SUBSCRIBE", "__keyspace@0__:b:k", "__keyevent@0__:expired"))
+    cluster.world.run(100)
     for one in (("SET", "b:k", 1), ("DEL", "b:k"), ("SET", "b:k", 2, "PX", 700), ("SET", "other:k", 1, "PX", 1)):
         call(cluster, *one)
         cluster.world.run(500)
@@ -233,7 +235,7 @@ def test_a_user_learns_nothing_of_a_bucket_that_it_may_not_read() -> None:
         session.connection.data_received(command("PSUBSCRIBE", "__keyevent@0__:*"))
         cluster.world.run(100)
         received[name] = session.transport.written
-    put(cluster, "k", 1)
+    assert ClusterClient(cluster, server).call("SET", "b:k", 1) == b"OK"
     cluster.world.run(500)
     allowed, refused = [parse_replies(b"".join(written))[1:] for written in received.values()]
     assert [str(reply).startswith("NOPERM") for reply in allowed] == [False, False, False, True, False, False]

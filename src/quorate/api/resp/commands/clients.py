@@ -1,14 +1,17 @@
-"""CLIENT, which names, lists, unblocks and disconnects the clients of this node."""
+"""CLIENT, which names, lists, unblocks and disconnects the clients of this node, or with `as_redis` of all nodes."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Final, cast
 
 from quorate.api.arguments import integer
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.commands import caching
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.listener import RespListener
 from quorate.api.resp.options import INTEGER_MAX, clauses, integer_amount
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED
 from quorate.base.errors import CallerError
@@ -17,12 +20,54 @@ from quorate.base.limits import CLIENT_NAME_BYTES_MAX
 _FILTERS: Final = dict.fromkeys((b"ID", b"TYPE", b"USER", b"ADDR", b"LADDR", b"SKIPME", b"MAXAGE"), 1)
 _TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _UNBLOCKED: Final = replies.error("UNBLOCKED", "client unblocked via CLIENT UNBLOCK")
-_KNOWN: Final = "SETINFO, SETNAME, GETNAME, ID, INFO, LIST, KILL, UNBLOCK, REPLY, NO-EVICT, NO-TOUCH"
+_NO_SUCH_CLIENT: Final = replies.error("ERR", "No such client")
+_KNOWN: Final = "SETINFO, SETNAME, GETNAME, ID, INFO, LIST, KILL, UNBLOCK, REPLY, TRACKING, CACHING, NO-EVICT, NO-TOUCH"
 
 
 def client(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.client_release = first_release.LATER
-    connection.reply(_reply(connection, arguments[1], arguments[2:]))
+    account = connection.account
+    match [arguments[1].upper(), *arguments[2:]]:
+        case [b"TRACKING", mode, *options] if mode.upper() == b"ON":
+            caching.turn_on(connection, options)
+        case [b"LIST", *_] as question:
+            _on_all_nodes(connection, question, lambda lines: replies.bulk(b"".join(lines)))
+        case [b"KILL", address]:
+            question = [b"KILL", b"ADDR", address, b"SKIPME", b"no"]
+            _on_all_nodes(connection, question, lambda killed: replies.OK if killed else _NO_SUCH_CLIENT)
+        case [b"KILL", _, *_] as question:
+            _on_all_nodes(connection, question, _count)
+        case [b"UNBLOCK", number, *how] if len(how) <= 1:
+            user = b"" if account.everything else account.name.encode()
+            _on_all_nodes(connection, [b"UNBLOCK", number, b"".join(how).upper(), user], _count)
+        case _:
+            connection.reply(_reply(connection, arguments[1], arguments[2:]))
+
+
+def _count(clients: list[bytes]) -> bytes:
+    return replies.integer(len(clients))
+
+
+def _on_all_nodes(connection: RespConnection, question: list[bytes], encode: Callable[[list[bytes]], bytes]) -> None:
+    own, pending = answer(connection.server, question, connection), connection.pending_reply()
+    connection.server.ask(question, pending.unless_failed(lambda others: pending.fill(encode(own + others))))
+
+
+def answer(server: RespListener, question: list[bytes], caller: RespConnection | None = None) -> list[bytes]:
+    """Do this node's part of a command, and return one item for each client that it concerns. Raises `CallerError`."""
+    clients = cast("dict[int, RespConnection]", server.connections)
+    match question:
+        case [b"LIST", *options]:
+            return list(map(_line, _listed(clients, options)))
+        case [b"KILL", *options]:
+            return _kill(clients, options, caller)
+        case [b"UNBLOCK", number, how, user]:
+            return _unblock(clients.get(integer_amount(number)), how, user)
+        case [b"USER", number] if int(number) in clients:
+            return [clients[int(number)].account.name.encode()]
+        case [b"INVALIDATE", number, *names]:
+            return server.tracking.deliver(int(number), names or None)
+    return []
 
 
 def _reply(connection: RespConnection, action: bytes, rest: list[bytes]) -> bytes:
@@ -37,15 +82,14 @@ def _reply(connection: RespConnection, action: bytes, rest: list[bytes]) -> byte
             return replies.integer(connection.number)
         case [b"INFO"]:
             return replies.bulk(_line(connection))
-        case [b"LIST", *options]:
-            return replies.bulk(b"".join(map(_line, _listed(connection, options))))
-        case [b"KILL", address]:
-            killed = _kill(connection, [b"ADDR", address, b"SKIPME", b"no"])
-            return replies.OK if killed else replies.error("ERR", "No such client on this node")
-        case [b"KILL", _, *_]:
-            return replies.integer(_kill(connection, rest))
-        case [b"UNBLOCK", number, *how] if len(how) <= 1:
-            return replies.integer(_unblock(connection, integer_amount(number), b"".join(how).upper()))
+        case [b"TRACKING", mode, *_] if mode.upper() == b"OFF":
+            connection.end_tracking()
+        case [b"CACHING", choice]:
+            caching.caching(connection.tracker, choice.upper())
+        case [b"GETREDIR"]:
+            return replies.integer(caching.redirect_of(connection.tracker))
+        case [b"TRACKINGINFO"]:
+            return replies.encode(caching.describe(connection.tracker), connection.resp3)
         case [b"REPLY", mode] if mode.upper() in replies.REPLY_MODES:
             connection.muting = connection.muting or replies.Muting()
             return replies.REPLY_MODES[mode.upper()]
@@ -63,10 +107,6 @@ def checked_name(name: bytes) -> bytes:
     return name
 
 
-def _others(connection: RespConnection) -> dict[int, RespConnection]:
-    return cast("dict[int, RespConnection]", connection.server.connections)
-
-
 def _age_s(connection: RespConnection) -> int:
     return int(connection.server.now_ms - connection.connected_ms) // 1000
 
@@ -81,6 +121,7 @@ def _line(connection: RespConnection) -> bytes:
     subscribed = [0] * 3 if connection.subscriber is None else list(map(len, connection.subscriber.names))
     queued, usage = connection.transaction, connection.pending[-1].usage if connection.pending else None
     flags = "P" * any(subscribed) + "x" * (queued is not None) + "b" * bool(connection.blocked)
+    flags += "t" * (connection.tracker is not None)
     return (
         f"id={connection.number} addr={connection.address} laddr={_local_address(connection)} "
         f"name={connection.name.decode()} age={_age_s(connection)} idle={int(connection.idle_ms() / 1000)} "
@@ -88,22 +129,24 @@ def _line(connection: RespConnection) -> bytes:
         f"ssub={subscribed[SHARDED]} multi={-1 if queued is None else len(queued.commands)} qbuf=0 qbuf-free=0 "
         f"argv-mem=0 multi-mem={0 if queued is None else queued.held_bytes} obl=0 oll={len(connection.pending)} "
         f"omem={connection.held_bytes} tot-mem={connection.waiting_bytes()} "
-        f"cmd={'NULL' if usage is None else usage.name} user={connection.account.name} redir=-1 "
-        f"resp={3 if connection.resp3 else 2} "
+        f"cmd={'NULL' if usage is None else usage.name} user={connection.account.name} "
+        f"redir={caching.redirect_of(connection.tracker)} resp={3 if connection.resp3 else 2} "
         f"lib-name={connection.library.get(b'lib-name', '')} lib-ver={connection.library.get(b'lib-ver', '')}\n"
     ).encode()
 
 
-def _listed(connection: RespConnection, options: list[bytes]) -> list[RespConnection]:
+def _listed(clients: dict[int, RespConnection], options: list[bytes]) -> list[RespConnection]:
     """Select the clients for CLIENT LIST [TYPE type | ID id …]."""
     if len(options) < 2 or options[0].upper() != b"ID":
-        return _matching(connection, dict(clauses(options, 0, {b"TYPE": 1})))
+        return _matching(clients, dict(clauses(options, 0, {b"TYPE": 1})))
     numbers = dict.fromkeys([integer(text, "an id", 0, INTEGER_MAX, "Invalid client ID") for text in options[1:]])
-    return [_others(connection)[number] for number in numbers if number in _others(connection)]
+    return [clients[number] for number in numbers if number in clients]
 
 
-def _matching(connection: RespConnection, filters: dict[bytes, list[bytes]]) -> list[RespConnection]:
-    found = list(_others(connection).values())
+def _matching(
+    clients: dict[int, RespConnection], filters: dict[bytes, list[bytes]], caller: RespConnection | None = None
+) -> list[RespConnection]:
+    found = list(clients.values())
     for name, (text,) in filters.items():
         if name == b"ID":
             number = integer(text, "ID", 1, INTEGER_MAX, "client-id should be greater than 0")
@@ -118,7 +161,7 @@ def _matching(connection: RespConnection, filters: dict[bytes, list[bytes]]) -> 
         elif name == b"SKIPME":
             if text.lower() not in (b"yes", b"no"):
                 raise CallerError("syntax error; SKIPME takes yes or no")
-            found = [one for one in found if one is not connection or text.lower() == b"no"]
+            found = [one for one in found if one is not caller or text.lower() == b"no"]
         else:
             found = [one for one in found if _field(one, name).encode() == text]
     return found
@@ -130,25 +173,24 @@ def _field(connection: RespConnection, name: bytes) -> str:
     return connection.address if name == b"ADDR" else _local_address(connection)
 
 
-def _kill(connection: RespConnection, options: list[bytes]) -> int:
-    found = _matching(connection, {b"SKIPME": [b"yes"], **dict(clauses(options, 0, _FILTERS))})
+def _kill(clients: dict[int, RespConnection], options: list[bytes], caller: RespConnection | None) -> list[bytes]:
+    found = _matching(clients, {b"SKIPME": [b"yes"], **dict(clauses(options, 0, _FILTERS))}, caller)
     for other in found:
-        if other is connection:
-            connection.server.scheduler.call_soon(connection.close_after_replies)
+        if other is caller:
+            other.server.scheduler.call_soon(other.close_after_replies)
         else:
             other.kill()
-    return len(found)
+    return [b"OK"] * len(found)
 
 
-def _unblock(connection: RespConnection, number: int, how: bytes) -> bool:
-    """End another client's blocking command. Only admins can do that to the clients of other users."""
+def _unblock(other: RespConnection | None, how: bytes, user: bytes) -> list[bytes]:
+    """End a client's blocking command, if it belongs to `user`. An empty `user` is an admin."""
     if how not in (b"", b"TIMEOUT", b"ERROR"):
         raise CallerError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    other, account = _others(connection).get(number), connection.account
-    if other is None or not other.blocked or not (account.everything or account.name == other.account.name):
-        return False
+    if other is None or not other.blocked or user not in (b"", other.account.name.encode()):
+        return []
     next(iter(other.blocked.values())).unblock(_UNBLOCKED if how == b"ERROR" else None)
-    return True
+    return [b"OK"]
 
 
 COMMANDS = [Command("client", client, 2, ANY_NUMBER, "Manage client connections", CONNECTION, group="connection")]

@@ -20,6 +20,8 @@ Tell = Callable[["RespConnection", View], Any]
 
 
 def cluster(connection: RespConnection, arguments: list[bytes]) -> None:
+    if connection.server.as_redis:
+        raise CallerError("This instance has cluster support disabled")  # Clients match Redis's exact text.
     name = arguments[1].upper()
     if name == b"KEYSLOT":
         if len(arguments) != 3:

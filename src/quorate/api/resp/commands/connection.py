@@ -49,7 +49,7 @@ def hello(connection: RespConnection, arguments: list[bytes]) -> None:
             "version": REDIS_VERSION,
             "proto": 3 if resp3 else 2,
             "id": connection.number,
-            "mode": "cluster",
+            "mode": "standalone" if connection.server.as_redis else "cluster",
             "role": "master",
             "modules": [],
         }
@@ -154,6 +154,7 @@ def reset(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.watched = {}
     connection.set_unordered(False)
     connection.end_subscriptions()
+    connection.end_tracking()
     connection.log_in(connection.server.logins.initial)
     _reply_in_database(connection, 0, (b"" if connection.muting is None else replies.REPLY_ON) + b"+RESET\r\n")
 

@@ -16,7 +16,7 @@ from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.base import steps
-from quorate.base.databases import BUCKETS
+from quorate.base.databases import NUMBERS
 from quorate.node.reports.bucket_sizes import BucketSize
 from quorate.node.users.users import Account
 
@@ -24,14 +24,13 @@ Fields = dict[str, object]
 
 _PATIENCE_MS: Final = 100
 _PATIENCE_IF_ASKED_MS: Final = 5_000
-_DATABASE_OF: Final = {bucket: number for number, bucket in BUCKETS.items()}
 
 
 def _server(server: RespListener, account: Account) -> Fields:
     seconds = int((server.now_ms - server.started_ms) / 1000)
     return {
         "redis_version": REDIS_VERSION,
-        "redis_mode": "cluster",
+        "redis_mode": "standalone" if server.as_redis else "cluster",
         "uptime_in_seconds": seconds,
         "uptime_in_days": seconds // 86_400,
         "quorate_version": __version__,
@@ -43,6 +42,7 @@ def _clients(server: RespListener, account: Account) -> Fields:
     return {
         "connected_clients": len(server.connections),
         "maxclients": server.connections_max,
+        "tracking_clients": len(server.tracking.trackers),
         "blocked_clients": sum(
             [bool(one.blocked) for one in server.connections.values() if isinstance(one, RespConnection)]
         ),
@@ -88,6 +88,7 @@ def _stats(server: RespListener, account: Account) -> Fields:
         "instantaneous_ops_per_sec": server.commands_per_s,
         "total_error_replies": sum([counts[f"failed {name}"] + counts[f"rejected {name}"] for name in names]),
         "evicted_keys": 0,
+        "tracking_total_keys": len(server.tracking.readers),
     }
     if "hits" in counts:
         fields |= {"keyspace_hits": counts["hits"], "keyspace_misses": counts["misses"]}
@@ -120,7 +121,7 @@ def _keyspace(server: RespListener, account: Account) -> Fields:
     databases: dict[int, list[BucketSize]] = {}
     for size in server.key_counts.sizes:
         if account.reads(size.name):
-            databases.setdefault(_DATABASE_OF.get(size.name, 0), []).append(size)
+            databases.setdefault(NUMBERS.get(size.name, 0), []).append(size)
     fields: Fields = {}
     for number, sizes in sorted(databases.items()):
         expiring = sum([size.expiring for size in sizes])
@@ -138,7 +139,7 @@ _SECTIONS: Final[dict[str, Callable[[RespListener, Account], Fields]]] = {
     "Replication": lambda server, account: {"role": "master", "connected_slaves": 0},
     "CPU": _processor,
     "Commandstats": _commands,
-    "Cluster": lambda server, account: {"cluster_enabled": 1},
+    "Cluster": lambda server, account: {"cluster_enabled": int(not server.as_redis)},
     "Keyspace": _keyspace,
 }
 

@@ -16,10 +16,13 @@ from quorate.api.resp.commands.refused import REASONS
 from quorate.api.resp.connection import RespConnection
 from quorate.base.databases import DATABASES
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.glob import compile_glob, matches
+from quorate.node.notifications.protocol import LEVEL
 from quorate.node.reports.command_log import ENTRIES_MAX, CommandLog
 from quorate.node.reports.key_summary import summary_of
+from quorate.node.store import Store
 
 _PATTERN_BYTES_MAX = 256
 _PATTERNS_MAX = 64
@@ -28,6 +31,9 @@ _ENTRIES_MAX = 4_096
 
 
 _KEYSPACE_EVENTS: Final = "notify-keyspace-events"
+_AS_REDIS: Final = "as_redis"
+_ALL_CLASSES: Final = "g$lshzxetd"
+_SWITCHES: Final = {"yes": True, "true": True, "no": False, "false": False}
 _NO_EVICTION: Final = "give keys or buckets a TTL instead. Data lives on disk, and there is no eviction"
 _ALWAYS_SAVED: Final = "use `quorate backup` for snapshots. Every write is already stored on disk"
 _FIXED: Final = {
@@ -110,14 +116,8 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
     action, server = arguments[1].upper(), connection.server
     if action == b"SET" and len(arguments) > 3 and len(arguments) % 2 == 0:
         texts = [argument.decode("utf-8", "replace") for argument in arguments[2:]]
-        if _KEYSPACE_EVENTS in [name.lower() for name in texts[::2]]:
-            if len(texts) > 2 or not server.store.indexes.feeds():
-                raise CallerError("keyspace events are sent for buckets that have a change feed: run `quorate feed on`")
-            connection.reply(replies.OK)  # A change feed sends all its events, whichever classes the client asks for.
-            return
         changes = {name.lower(): value for name, value in zip(texts[::2], texts[1::2], strict=True)}
         _change_settings(connection, _without_fixed(changes))
-        connection.reply(replies.OK)
         return
     if action == b"RESETSTAT" and len(arguments) == 2:
         reset_counts(server)
@@ -128,10 +128,11 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
     known = {
         **{name.encode(): value.encode() for name, value in server.settings().items()},
         **{name.encode(): b"%d" % value for name, value in _log_settings(server.command_log).items()},
-        _KEYSPACE_EVENTS.encode(): b"KEg$x" if server.store.indexes.feeds() else b"",
+        _KEYSPACE_EVENTS.encode(): _shown_classes(server.store),
+        _AS_REDIS.encode(): b"yes" if server.as_redis else b"no",
         **{name.encode(): value.encode() for name, (value, _) in _FIXED.items()},
         b"databases": b"%d" % DATABASES,
-        b"cluster-enabled": b"yes",
+        b"cluster-enabled": b"no" if server.as_redis else b"yes",
         b"maxclients": b"%d" % connection.server.connections_max,
         b"timeout": b"%d" % (connection.server.timeouts.idle_ms // 1000),
         b"proto-max-bulk-len": b"%d" % COMMAND_BYTES_MAX,
@@ -200,16 +201,79 @@ def _log_settings(log: CommandLog) -> dict[str, int]:
 
 
 def _change_settings(connection: RespConnection, changes: dict[str, str]) -> None:
-    """Apply CONFIG SET: change all the settings, or raise `CallerError` and change none."""
-    log = connection.server.command_log
-    own = _log_settings(log)
-    wanted = {name: changes.get(name, str(value)).encode() for name, value in own.items()}
+    """Apply CONFIG SET, and reply. It changes all the settings, or raises `CallerError` and changes none."""
+    server, log = connection.server, connection.server.command_log
+    own, shared = _log_settings(log), _shared_settings(server.store, changes)
+    wanted = {name: changes.pop(name, str(value)).encode() for name, value in own.items()}
     threshold_us = integer(wanted[_THRESHOLD], _THRESHOLD, -1, _NUMBER_MAX)
     length = integer(wanted[_LENGTH], _LENGTH, 0, ENTRIES_MAX)
-    if others := {name: value for name, value in changes.items() if name not in own}:
-        connection.server.change_settings(others)
+    if changes:
+        server.change_settings(changes)
     log.slow_ms = threshold_us / 1000
     log.keep(length)
+    pending = connection.pending_reply()
+    connection.runs_alone = True
+
+    def on_result(failure: Failure | None) -> None:
+        connection.runs_alone = False
+        pending.fill(replies.OK if failure is None else replies.failure(failure))
+
+    if shared:
+        server.store.notifications.configure(shared, on_result)
+    else:
+        on_result(None)
+
+
+def _shared_settings(store: Store, changes: dict[str, str]) -> dict[str, object]:
+    """Take the settings of the whole cluster out of `changes`, as fields of `RedisSettings`."""
+    letters, switch = changes.pop(_KEYSPACE_EVENTS, None), changes.pop(_AS_REDIS, None)
+    shared: dict[str, object] = {}
+    if letters is not None and not _follows_feeds(store):
+        letters = letters.replace("A", _ALL_CLASSES)
+        if set(letters) - set(_ALL_CLASSES + "KE"):
+            raise CallerError(f"Invalid event class character. Use 'A{_ALL_CLASSES}KE'; n and m are not supported")
+        shared["events"] = "".join([letter for letter in _ALL_CLASSES + "KE" if letter in letters])
+    if switch is not None:
+        if switch.lower() not in _SWITCHES:
+            raise CallerError(f"{_AS_REDIS} takes yes or no")
+        shared[_AS_REDIS] = _SWITCHES[switch.lower()]
+    if shared and changes:
+        raise CallerError(f"{_KEYSPACE_EVENTS} and {_AS_REDIS} apply to all nodes; set them in a command of their own")
+    return shared
+
+
+def _follows_feeds(store: Store) -> bool:
+    """True if events come from change feeds, which send them whichever classes a client asks for."""
+    return store.level() < LEVEL and bool(store.indexes.feeds())
+
+
+def _shown_classes(store: Store) -> bytes:
+    letters = "KEg$x" if _follows_feeds(store) else store.notifications.settings.events
+    return letters.replace(_ALL_CLASSES, "A").encode()
+
+
+def wait(connection: RespConnection, arguments: list[bytes]) -> None:
+    """WAIT replicas timeout, and WAITAOF local replicas timeout.
+
+    Once the connection's earlier commands have ended, w nodes have each of its writes. The reply is that guarantee, for
+    the weakest bucket that the user may write. One of the w nodes counts as the master.
+    """
+    for text in arguments[1:]:
+        integer(text, "each argument", 0, _NUMBER_MAX)
+    store, account = connection.server.store, connection.account
+    named = [properties for name, properties in store.buckets().items() if account.writes(name)]
+    writable = [one for one in (store.bucket_properties(b""), *named) if not one.read_only] or named
+    replicas = min([len(store.ring().members), *[one.w for one in writable]]) - 1
+    is_synced = all(one.durability == "fsync" for one in writable)
+    if len(arguments) == 3:
+        connection.after_earlier_commands(lambda: replies.integer(replicas))
+    elif is_synced or not int(arguments[1]):
+        connection.after_earlier_commands(lambda: replies.encode([int(is_synced), replicas * is_synced], False))
+    else:
+        raise CallerError(
+            "WAITAOF cannot be used when numlocal is set but a bucket lacks durability=fsync. Run `quorate bucket set "
+            "--defaults durability=fsync`"
+        )
 
 
 async def memory(call: Call, arguments: list[bytes]) -> bytes:
@@ -237,6 +301,8 @@ COMMANDS = [
     Command("config", config, 2, ANY_NUMBER, "Some of the configuration", CONNECTION, group="server"),
     Command("role", role, 1, 1, "The node's role, which is always master", CONNECTION, group="server"),
     Command("lastsave", lastsave, 1, 1, "When the data was last stored, which is now", CONNECTION, group="server"),
+    Command("wait", wait, 3, 3, "How many further nodes are sure to have your writes", ("noscript",), group="server"),
+    Command("waitaof", wait, 4, 4, "How many disks are sure to have your writes", ("noscript",), group="server"),
     Command("time", time, 1, 1, "The server's clock", CONNECTION, group="server"),
     Command("slowlog", slowlog, 2, 3, "This node's slow commands", ADMIN, group="server"),
     on_keys("memory", memory, 3, 5, "The size of a key", READ, "server", (2, 2, 1)),

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import repeat_if_unprepared
+from quorate.api.resp.call import announce_put, repeat_if_unprepared
 from quorate.api.resp.command import Handler
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import PendingReply
@@ -49,6 +49,8 @@ class PendingSet(PendingReply):
     request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:
+        if self.connection.announces:
+            announce_put(self, self.request, result)
         if isinstance(result, PutResult):
             self.fill(replies.OK)
         else:
@@ -67,6 +69,8 @@ class PendingChange(PendingReply):
         self.is_increment = is_increment
 
     def on_result(self, result: PutResult | Failure) -> None:
+        if self.connection.announces:
+            announce_put(self, self.request, result)
         if isinstance(result, PutResult):
             self.on_last_result(result)
         else:

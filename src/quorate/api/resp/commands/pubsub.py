@@ -15,11 +15,16 @@ from quorate.api.resp.call import Call, without_keys
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.listener import RespListener
 from quorate.api.resp.notifications import begin_notifications
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, readable
 from quorate.api.sockets import keep_alive
+from quorate.base import steps
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.data.failures import Failed
 from quorate.data.glob import compile_glob, matches
+from quorate.node.notifications.protocol import SUBSCRIBES
 
 _GROUP: Final = "pubsub"
 _PUBLISHING: Final = ("pubsub", "loading", "stale", "fast")
@@ -47,7 +52,14 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
     begin_notifications(connection.server)
     if not connection.resp3:
         connection.hold(_ALLOWED, _WHILE_SUBSCRIBED)
-    connection.reply(b"".join(confirmations))
+    pending = connection.pending_reply()
+    connection.runs_alone = True  # The confirmation promises the events of all later writes, through any node.
+
+    def confirm() -> None:
+        connection.runs_alone = False
+        pending.fill(b"".join(confirmations))
+
+    connection.server.store.notifications.listen(SUBSCRIBES * bool(subscriptions.to_keyspace), confirm)
 
 
 def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:
@@ -77,28 +89,45 @@ def _ping(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 async def _pubsub(call: Call, arguments: list[bytes]) -> bytes:
-    """PUBSUB CHANNELS | SHARDCHANNELS [pattern] | NUMSUB | SHARDNUMSUB [channel …] | NUMPAT. It covers only this
-    node."""
-    by_kind = call.connection.server.subscriptions.subscribers
-    subcommand, rest = arguments[1].upper(), arguments[2:]
+    """PUBSUB CHANNELS | SHARDCHANNELS [pattern] | NUMSUB | SHARDNUMSUB [channel …] | NUMPAT"""
+    server, subcommand, rest = call.connection.server, arguments[1].upper(), arguments[2:]
     kind = SHARDED if subcommand.startswith(b"SHARD") else CHANNEL
-    answer: Any
+
+    async def ask(what: bytes, kind: int, *words: bytes) -> list[bytes]:
+        question = [what, b"%d" % kind, *words]
+        others: list[bytes] | Failure = await steps.Wait(partial(server.ask, question))
+        if isinstance(others, Failure):
+            raise Failed(others)
+        return answer(server, question) + others
+
+    found: Any
     match subcommand:
         case b"CHANNELS" | b"SHARDCHANNELS" if len(rest) <= 1:
-            glob = compile_glob(_short(rest[0]) if rest else b"*")
-            found = [name for name in by_kind[kind] if matches(glob, name)]
-            answer = [name for name in found if readable(call.account, kind, name)]
+            names = dict.fromkeys(await ask(b"CHANNELS", kind, _short(rest[0]) if rest else b"*"))
+            found = [name for name in names if readable(call.account, kind, name)]
         case b"NUMSUB" | b"SHARDNUMSUB":
             shown = [name for name in rest if readable(call.account, kind, name)]
-            answer = [part for name in shown for part in (name, len(by_kind[kind].get(name, ())))]
+            counts = list(map(int, await ask(b"NUMSUB", kind, *shown)))
+            found = [part for at, name in enumerate(shown) for part in (name, sum(counts[at :: len(shown)]))]
         case b"NUMPAT" if not rest:
-            answer = len(by_kind[PATTERN])
+            found = len(set(await ask(b"CHANNELS", PATTERN, b"*")))
         case _:
             raise CallerError(
                 "PUBSUB takes CHANNELS [pattern], NUMSUB [channel …], NUMPAT, SHARDCHANNELS [pattern] or "
                 "SHARDNUMSUB [channel …]"
             )
-    return replies.encode(answer, call.resp3)
+    return replies.encode(found, call.resp3)
+
+
+def answer(server: RespListener, question: list[bytes]) -> list[bytes]:
+    """Return this node's part of the answer to a PUBSUB."""
+    match question:
+        case [b"CHANNELS", b"0" | b"1" | b"2" as kind, pattern]:
+            glob = compile_glob(_short(pattern))
+            return [name for name in server.subscriptions.subscribers[int(kind)] if matches(glob, name)]
+        case [b"NUMSUB", b"0" | b"2" as kind, *names]:
+            return [b"%d" % len(server.subscriptions.subscribers[int(kind)].get(name, ())) for name in names]
+    return []
 
 
 def _short(pattern: bytes) -> bytes:
@@ -131,5 +160,5 @@ COMMANDS = [
     *_SUBSCRIPTIONS,
     _command("publish", partial(_publish, False), 3, 3, "Send a message to the subscribers of a channel", _PUBLISHING),
     _command("spublish", partial(_publish, True), 3, 3, "Publish to a sharded channel", _PUBLISHING),
-    without_keys("pubsub", _pubsub, 2, ANY_NUMBER, "Subscriptions on this node", (), _GROUP),
+    without_keys("pubsub", _pubsub, 2, ANY_NUMBER, "List channels and count subscribers", (), _GROUP),
 ]

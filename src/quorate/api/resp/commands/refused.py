@@ -8,8 +8,6 @@ from __future__ import annotations
 from quorate.api.resp import replies
 
 _GROUPS: dict[str, str] = {
-    "every write already waits for w replicas; use KV.PUT with W to wait for more": "WAIT",
-    "in a bucket with durability=fsync, every write already waits for the disks": "WAITAOF",
     "use SET for each key, inside MULTI if they must change together": "MSETEX",
     "use COPY with DB, and then DEL": "SWAPDB MOVE",
     "use the quorate command to manage nodes": (

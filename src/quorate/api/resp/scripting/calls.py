@@ -102,6 +102,7 @@ class ScriptCalls:
             return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
         if name in _PUBLISHING:
             return self._publish(arguments[1], arguments[2], name == b"SPUBLISH")
+        call.connection.track(command, arguments, call.selected)
         names = call.connection.key_names(command, arguments, call.selected)
         session = self._lookahead.session_for(call, [split_name(one) for one in names])
         return _AGAIN if session is None else execute(session, command, arguments)

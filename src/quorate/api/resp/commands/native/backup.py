@@ -88,6 +88,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     elif action == b"RECORDS" and rest and len(rest) % 2 == 0 and len(rest) <= 2 * RESTORE_BATCH_RECORDS_MAX:
         records = [(*split_name(name), body) for name, body in zip(rest[::2], rest[1::2], strict=True)]
         records = [(stored_bucket(bucket, staged), key, body) for bucket, key, body in records]
+        connection.store.notifications.doubt()
         connection.store.restore(records, connection.pending_reply().tell, source)
     else:
         raise CallerError(

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from quorate.api.arguments import Convert, content_type, integer_option, operation_id
 from quorate.api.resp import first_release, replies
-from quorate.api.resp.call import session_for
+from quorate.api.resp.call import announce_put, session_for
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, TimeLimit, flag, parse_options, time_limit
@@ -89,6 +89,8 @@ class PendingKvPut(PendingReply):
     request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:
+        if self.connection.announces and not is_typed(self.request.content_type):  # A typed put has a session.
+            announce_put(self, self.request, result)
         if not isinstance(result, PutResult):
             self.fill(replies.failure(result))
         elif result.done or result.before is None:

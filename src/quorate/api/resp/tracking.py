@@ -1,0 +1,196 @@
+"""CLIENT TRACKING: tells clients that keys in their caches have changed.
+
+A key is recorded when the command that reads it arrives, so a write during the read is never missed. An invalidation
+queues behind the replies that the client is waiting for, so it follows the value that it is about.
+
+If a change may have been missed, all clients are told to empty their caches. At the limit of memory, the oldest keys
+are invalidated although they have not changed, as in Redis.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final, Protocol
+
+from quorate.api.resp import replies
+from quorate.api.resp.command import Command
+from quorate.api.resp.subscriptions import Subscriber
+from quorate.base import databases, limits
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import split_name
+from quorate.base.ports import Scheduler
+from quorate.data.keys import Key
+from quorate.node.notifications.messages import Changed
+from quorate.node.store import Store
+from quorate.node.users.users import Account
+
+IDS_PER_NODE: Final = 10**11
+"""Client ids differ between nodes, or CLIENT KILL through a load balancer could hit the wrong client."""
+_KEYS_PER_COMMAND_MAX: Final = 10_000
+"""Recording more keys would stall the event loop. The client is told to empty its cache instead."""
+_REDIRECT_RETRY_MS: Final = 1_000
+
+
+class Reader(Protocol):
+    """The part of `RespConnection` that tracking uses."""
+
+    number: int
+    account: Account
+    resp3: bool
+    subscriber: Subscriber | None
+
+    def key_names(self, command: Command, arguments: list[bytes], selected: int | None = None) -> list[bytes]: ...
+
+    def push(self, body: bytes) -> bool: ...
+
+
+class Tracker:
+    """The options of a client that has turned tracking on."""
+
+    def __init__(self, connection: Reader) -> None:
+        self.connection = connection
+        self.options: set[bytes] = set()
+        """Some of BCAST, OPTIN, OPTOUT and NOLOOP."""
+        self.prefixes: list[bytes] = []
+        self.redirect = 0
+        self.caching = False
+        """True from CLIENT CACHING until the end of the next command or transaction."""
+        self.is_ready = self.is_broken = self.owes_flush = False
+
+
+class Tracking:
+    """The keys that the clients of one node may have cached."""
+
+    def __init__(self, store: Store, scheduler: Scheduler, connections: Mapping[int, Reader]) -> None:
+        self._store, self._scheduler, self._connections = store, scheduler, connections
+        self.trackers: dict[int, Tracker] = {}
+        self.broadcasts: dict[int, Tracker] = {}
+        """The trackers with BCAST, by client id."""
+        self.readers: OrderedDict[Key, dict[int, bytes]] = OrderedDict()
+        """For each key, the ids of the clients that have read it, each with its name for the key."""
+        self._held_bytes = 0
+
+    def end(self, number: int) -> None:
+        """Stop tracking for a client. Its keys stay in the table until they change or are evicted."""
+        self.broadcasts.pop(number, None)
+        if self.trackers.pop(number, None) is not None and not self.trackers:
+            self.readers.clear()
+            self._held_bytes = 0
+
+    def on_command(self, tracker: Tracker, commands: list[tuple[Command, list[bytes]]]) -> None:
+        """Record the keys that a command, or the commands of a transaction, will read."""
+        caching, tracker.caching = tracker.caching, False
+        if len(commands) > _KEYS_PER_COMMAND_MAX:
+            self._scheduler.call_soon(lambda: self._send(tracker, None))
+            return
+        for command, arguments in commands:
+            if command.name == "client":
+                caching = caching or arguments[1].upper() == b"CACHING"
+            elif caching == (b"OPTIN" in tracker.options):
+                self.record(tracker, command, arguments, None)
+
+    def record(self, tracker: Tracker, command: Command, arguments: list[bytes], selected: int | None) -> None:
+        """Record the keys of a command if it only reads. A script reads its declared keys before it runs."""
+        if b"BCAST" in tracker.options or not ("readonly" in command.flags or command.group == "scripting"):
+            return
+        if len(arguments) > _KEYS_PER_COMMAND_MAX:
+            self._scheduler.call_soon(lambda: self._send(tracker, None))
+            return
+        connection, had_room = tracker.connection, self._held_bytes <= limits.TRACKED_BYTES_MAX
+        with suppress(CallerError):  # The command fails in the same way.
+            names = connection.key_names(command, arguments, selected)
+            for name, given in zip(names, command.keys(arguments), strict=True):
+                readers = self.readers.setdefault(split_name(name), {})
+                if connection.number not in readers:
+                    readers[connection.number] = given
+                    self._held_bytes += _size_of(given)
+        if had_room and self._held_bytes > limits.TRACKED_BYTES_MAX:
+            self._scheduler.call_soon(self._evict)  # The command's reply must be queued first.
+
+    def _evict(self) -> None:
+        while self._held_bytes > limits.TRACKED_BYTES_MAX:
+            self._invalidate(Changed(*next(iter(self.readers))))
+
+    def on_changes(self, changes: list[Changed]) -> None:
+        for change in changes if self.readers else ():
+            self._invalidate(change)
+        named = [(change, databases.locate(change.bucket, change.key)[1]) for change in changes if self.broadcasts]
+        for tracker in list(self.broadcasts.values()):
+            names = dict.fromkeys([name for change, name in named if _is_told(tracker, change)])
+            for prefix in tracker.prefixes:
+                if matching := [name for name in names if name.startswith(prefix)]:
+                    self._send(tracker, matching)
+
+    def _invalidate(self, change: Changed) -> None:
+        for number, name in self.readers.pop((change.bucket, change.key), {}).items():
+            tracker = None if number in self.broadcasts else self.trackers.get(number)
+            if tracker is not None and _is_own(tracker, change):
+                self.readers[change.bucket, change.key] = {number: name}  # The client keeps its copy.
+                continue
+            self._held_bytes -= _size_of(name)
+            if tracker is not None and _is_told(tracker, change):
+                self._send(tracker, [name])
+
+    def flush(self) -> None:
+        """Tell all clients to empty their caches. The table stays, because reads may be in flight."""
+        for tracker in [tracker for tracker in self.trackers.values() if tracker.is_ready]:
+            self._send(tracker, None)
+
+    def _send(self, tracker: Tracker, names: list[bytes] | None) -> None:
+        """Invalidate these keys, or all if `names` is None."""
+        connection, member = tracker.connection, member_of(tracker.redirect)
+
+        def on_answer(answer: list[bytes] | Failure) -> None:
+            if not isinstance(answer, Failure):
+                tracker.is_broken = not answer
+                if not answer and connection.resp3:
+                    connection.push(replies.push(replies.encode([b"tracking-redir-broken", tracker.redirect], True)))
+            elif not tracker.owes_flush:
+                tracker.owes_flush = True
+                self._scheduler.call_later(_REDIRECT_RETRY_MS, flush)
+
+        def flush() -> None:
+            tracker.owes_flush = False
+            self._send(tracker, None)
+
+        if self.trackers.get(connection.number) is not tracker or tracker.owes_flush:
+            return
+        if not tracker.redirect:
+            _push(connection, names)
+        elif member == self._store.self_number():
+            on_answer(self.deliver(tracker.redirect, names))
+        else:
+            self._store.notifications.ask([b"INVALIDATE", b"%d" % tracker.redirect, *(names or ())], on_answer, member)
+
+    def deliver(self, number: int, names: list[bytes] | None) -> list[bytes]:
+        """Send an invalidation that is redirected to a client of this node. Returns nothing if that client is gone."""
+        if number not in self._connections:
+            return []
+        _push(self._connections[number], names, redirected=True)
+        return [b"OK"]
+
+
+def member_of(client: int) -> int:
+    return client // IDS_PER_NODE + 1
+
+
+def _size_of(name: bytes) -> int:
+    return 2 * (len(name) + limits.KEY_IN_USE_BYTES)
+
+
+def _is_own(tracker: Tracker, change: Changed) -> bool:
+    return change.client == tracker.connection.number and b"NOLOOP" in tracker.options
+
+
+def _is_told(tracker: Tracker, change: Changed) -> bool:
+    return not _is_own(tracker, change) and tracker.connection.account.reads(change.bucket)
+
+
+def _push(connection: Reader, names: list[bytes] | None, redirected: bool = False) -> None:
+    if connection.resp3:
+        connection.push(replies.push(replies.encode([b"invalidate", names], True)))
+    elif redirected and connection.subscriber is not None:
+        connection.push(replies.encode([b"message", b"__redis__:invalidate", names], False))

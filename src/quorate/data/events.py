@@ -1,0 +1,187 @@
+"""Turns the writes of a command into keyspace events, with the names and classes of Redis.
+
+A session notes what each of its puts has done, and announces that once the command has ended. In a transaction, only
+the attempt that commits leaves notes. Writes that come through other protocols are named after the type of their key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorate.base.keyspace import bucket_name
+from quorate.data.keys import Key
+from quorate.dynamo.quorum.requests import PutResult
+from quorate.node.crdt import changes as actions
+from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
+from quorate.node.notifications.protocol import Event, Notifications
+from quorate.node.requests import PutRequest
+from quorate.node.store import ExpiryRequest, ExpiryResult
+
+STRING: Final = b"$"
+DELETED: Final = b"del"
+EXPIRING: Final = b"expire"
+PERSISTED: Final = b"persist"
+REMOVED: Final = b"-"
+"""A put's *effects* are these five, and the prefix of a type whose elements it has written. `REMOVED` is followed by
+the prefix of a type."""
+UNNAMED: Final = (b"unnamed",)
+"""The effects of a write that has no event."""
+WRITES_MAX: Final = 1_024
+"""A command on very many keys announces its writes in parts of this size."""
+
+_CLASSES: Final = {
+    name.encode(): letter
+    for letter, names in {
+        "g": "del expire persist rename_from rename_to copy_to restore",
+        "$": "set setrange append setbit incrby incrbyfloat pfadd",
+        "l": "lpush rpush lpop rpop linsert lset lrem ltrim sortstore",
+        "s": "sadd srem spop sinterstore sunionstore sdiffstore",
+        "h": "hset hdel hincrby hincrbyfloat hexpire hpersist",
+        "z": "zadd zincr zrem zpopmin zpopmax zremrangebyscore zremrangebyrank zremrangebylex zrangestore "
+        "zinterstore zunionstore zdiffstore georadiusstore geosearchstore",
+        "t": "xadd xdel xtrim xsetid xgroup-create xgroup-setid xgroup-destroy "
+        "xgroup-createconsumer xgroup-delconsumer",
+    }.items()
+    for name in names.split()
+}
+_BY_EFFECT: Final = {
+    STRING: b"set",
+    COUNTER: b"incrby",
+    HYPERLOGLOG: b"pfadd",
+    HASH: b"hset",
+    SET: b"sadd",
+    SORTED_SET: b"zadd",
+    REMOVED + HASH: b"hdel",
+    REMOVED + SET: b"srem",
+    REMOVED + SORTED_SET: b"zrem",
+    REMOVED + COUNTER: DELETED,
+    LIST: b"lpush",
+    REMOVED + LIST: b"lpop",
+}
+"""The event of a command that has none of its own name."""
+_EVENT_OF: Final = {
+    name.encode(): event.encode()
+    for event, names in {
+        "incrby": "incr decr decrby",
+        "setbit": "bitfield",
+        "zincr": "zincrby",
+        "rpush": "rpushx",
+        "lpop": "blpop",
+        "rpop": "brpop",
+        "zpopmin": "bzpopmin",
+        "zpopmax": "bzpopmax",
+        "copy_to": "copy",
+        "sortstore": "sort",
+        "georadiusstore": "georadius georadiusbymember",
+    }.items()
+    for name in names.split()
+}
+_FIRST: Final = (b"rename_from", b"srem", b"lpush", b"rpush")
+"""A move between two keys reports these events first."""
+_REMOVALS: Final = (b"pop", b"rem", b"trim", b"hdel")
+"""Events that contain one of these also precede the `del` of a command that removes all members."""
+
+
+Write = tuple[Key, Sequence[bytes], Sequence[bytes]]
+"""A key, the effects of a write on it, and the arguments of the Redis command that made the write."""
+
+
+def effects_of(request: PutRequest, result: PutResult) -> list[bytes]:
+    """Return what a put has done to its key. It is empty if the put has changed nothing."""
+    if not result.done or bucket_name(request.bucket) != request.bucket:  # Clients do not see a staged epoch.
+        return []
+    if not request.changes:
+        has_ttl = request.ttl_ms > 0 or request.expiry_ms
+        return [DELETED] if request.delete else [STRING, EXPIRING] if has_ttl else [STRING]
+    effects: dict[bytes, None] = {}
+    for change, outcome in zip(request.changes, result.outcomes, strict=False):
+        action, kind = change.action, change.name[:1]
+        if change.name == EXPIRY:
+            effects.update({EXPIRING if change.value else PERSISTED: None} if action != actions.KEEP_EXPIRY else {})
+        elif action in (actions.EXCHANGE, actions.PATCH) and change.value is not None:
+            effects[STRING] = None
+        elif action in (actions.CLEAR, actions.EXCHANGE):
+            effects.update({DELETED: None} if outcome not in (0, None) else {})
+        elif action in (actions.REMOVE, actions.WITHDRAW, actions.REMOVE_SEEN):
+            effects.update({REMOVED + kind: None} if outcome else {})
+        elif action == actions.ADOPT:
+            effects[kind or DELETED] = None
+        elif outcome is not None and kind and (outcome or action == actions.ADD or kind in (HASH, LIST, STREAM)):
+            effects[kind] = None
+    return list(effects)
+
+
+def effects_of_expiry(request: ExpiryRequest, result: ExpiryResult, now_ms: int) -> list[bytes]:
+    values = result.siblings if result.collection is None else [result.collection]
+    if not any(request.expiry_ms or value.expiry_ms for value in values):
+        return []
+    return [PERSISTED if not request.expiry_ms else EXPIRING if request.expiry_ms > now_ms else DELETED]
+
+
+def only_removes(effects: list[bytes]) -> bool:
+    """True if a put may have removed the last member of its key."""
+    return len(effects) == 1 and effects[0].startswith(REMOVED)
+
+
+def announce(notifications: Notifications, writes: list[Write], client: int) -> None:
+    """Announce the writes of a command, a script or a transaction."""
+    by_command: list[tuple[Sequence[bytes], dict[Key, list[bytes]]]] = []
+    for key, effects, command in writes:
+        if not by_command or by_command[-1][0] is not command:
+            by_command.append((command, {}))
+        by_command[-1][1].setdefault(key, []).extend(effects)
+    for command, by_key in by_command:
+        is_flush = bool(command) and command[0].lower().startswith(b"flush")  # Only change feeds report its deletes.
+        named = [(key, _names(command, effects)) for key, effects in by_key.items()]
+        named.sort(key=lambda one: not any(name in _FIRST for name in one[1]))
+        for key, names in named:
+            events: list[Event] = [("-" if is_flush else _CLASSES[name], name) for name in names]
+            notifications.announce(*key, events, client)
+
+
+def _names(command: Sequence[bytes], effects: list[bytes]) -> list[bytes]:
+    """Return the events of one key, given the effects that a command has had on it."""
+    written = [one for one in effects if len(one) == 1]
+    removed = [one for one in effects if one.startswith(REMOVED)]
+    on_write, on_removal = _own_events(command)
+    is_gone = DELETED in effects and not any(len(one) == 1 for one in effects[effects.index(DELETED) :])
+    if on_removal == b"rename_from" and (removed or is_gone) and not written:
+        return [on_removal]
+    names = [on_write or _BY_EFFECT.get(one, b"") for one in written[:1]]
+    if (removed and not (is_gone and b"store" in on_removal)) or (
+        is_gone and any(one in on_removal for one in _REMOVALS)
+    ):
+        names.append(on_removal or _BY_EFFECT.get(removed[0], b""))
+    if is_gone:
+        names.append(DELETED)
+    elif not written:
+        names += [one for one in (EXPIRING, PERSISTED) if one in effects and not removed]
+    elif EXPIRING in effects and names[0] == b"set" and b"KEEPTTL" not in map(bytes.upper, command[3:]):
+        names.append(EXPIRING)
+    return [name for name in dict.fromkeys(names) if name]
+
+
+def _own_events(command: Sequence[bytes]) -> tuple[bytes, bytes]:
+    """Return a command's events for a key that it writes and for one that it removes from, where it has its own."""
+    name = command[0].lower() if command else b""
+    if name in (b"rename", b"renamenx"):
+        return b"rename_to", b"rename_from"
+    if name in (b"rpoplpush", b"brpoplpush"):
+        return b"lpush", b"rpop"
+    if name in (b"lmove", b"blmove"):
+        return command[4][:1].lower() + b"push", command[3][:1].lower() + b"pop"
+    if name.endswith(b"mpop"):
+        at = 2 if name.startswith(b"b") else 1
+        end = command[at + 1 + int(command[at])].lower()
+        return b"", end[:1] + b"pop" if b"l" in name else b"zpop" + end
+    if name == b"xadd":
+        return name, b"xtrim"
+    if name in (b"hexpire", b"hpexpire", b"hexpireat", b"hpexpireat", b"hgetex"):
+        return b"hpersist" if command[2].upper() == b"PERSIST" else b"hexpire", b"hdel"
+    if name == b"xgroup":
+        name += b"-" + command[1].lower()
+    elif name == b"zadd" and b"INCR" in map(bytes.upper, command[2:-2]):
+        name = b"zincr"
+    event = _EVENT_OF.get(name, name)
+    return (event, event) if event in _CLASSES else (b"", b"")

@@ -1,0 +1,78 @@
+"""With `as_redis`, every node looks like the same single Redis server."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from quorate.base.errors import StartupError
+from quorate.node.membership.metadata import of_value
+from quorate.server.cluster.cluster_file import found_cluster
+from quorate.server.configuration import load_configuration
+from tests.unit.api.resp.three_servers import Servers
+from tests.unit.small_cluster import member
+
+
+@pytest.fixture
+def cluster() -> Servers:
+    servers = Servers()
+    assert servers.client(1).call("CONFIG SET as_redis yes") == b"OK"
+    return servers
+
+
+def test_a_new_cluster_keeps_the_flag_and_its_defaults(tmp_path: Path) -> None:
+    metadata = of_value(found_cluster("c", [member(1)], 16, as_redis=True).founding())
+    properties = metadata.buckets.properties(b"any")
+    assert (metadata.redis.as_redis, properties.conflicts, properties.placement) == (True, "none", "together")
+    with pytest.raises(StartupError, match="--conflicts lww"):
+        load_configuration(None, {"data": str(tmp_path), "as_redis": True, "conflicts": "lww"})
+
+
+def test_every_node_says_that_it_is_standalone(cluster: Servers) -> None:
+    client = cluster.client(3)
+    assert b"standalone" in client.call("HELLO 3")
+    assert {b"redis_mode:standalone", b"cluster_enabled:0"} <= set(client.call("INFO server cluster").split())
+    assert "cluster support disabled" in client.call("CLUSTER SLOTS").message
+    client.call("CONFIG SET as_redis no")
+    assert b"cluster" in cluster.client(2).call("HELLO 3")
+
+
+def test_pubsub_covers_the_nodes_that_run(cluster: Servers) -> None:
+    for node in (1, 2, 3):
+        cluster.client(node, "SUBSCRIBE all", f"SUBSCRIBE own{node}", "PSUBSCRIBE p*", "SSUBSCRIBE shard")
+    client = cluster.client(1)
+    assert client.call("PUBSUB NUMSUB all own2 none") == [b"all", 3, b"own2", 1, b"none", 0]
+    assert client.call("PUBSUB CHANNELS") == [b"all", b"own1", b"own2", b"own3"]
+    assert (client.call("PUBSUB NUMPAT"), client.call("PUBSUB SHARDNUMSUB shard")) == (1, [b"shard", 3])
+    cluster.kill(3)
+    assert client.call("PUBSUB NUMSUB all") == [b"all", 2]
+    client.call("CONFIG SET as_redis no")
+    assert client.call("PUBSUB NUMSUB all") == [b"all", 1]
+
+
+def test_clients_of_other_nodes_are_listed_unblocked_and_killed(cluster: Servers) -> None:
+    worker, admin = cluster.client(3, "CLIENT SETNAME worker"), cluster.client(2)
+    number = worker.connection.number
+    assert b"name=worker " in admin.call("CLIENT LIST")
+    assert admin.call(f"CLIENT LIST ID {number}").count(b"\n") == 1
+    worker.send("BLPOP queue 0")
+    worker.wait(100)
+    assert admin.call(f"CLIENT UNBLOCK {number} ERROR") == 1
+    assert worker.pushes()[0].word == "UNBLOCKED"
+    assert admin.call(f"CLIENT KILL ID {number}") == 1
+    assert not worker.connection.open
+
+
+def test_wait_reports_what_the_quorums_guarantee() -> None:
+    cluster = Servers("siblings")
+    client = cluster.client(1)
+    client.send("SET k 1", "WAIT 2 0", "WAITAOF 0 1 0")
+    assert client.pushes() == [b"OK", 1, [0, 0]]
+    assert "durability=fsync" in client.call("WAITAOF 1 0 0").message
+    assert client.call("WAIT x 0").word == "ERR"
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"", {"durability": "fsync"}, reply))
+    assert client.call("WAITAOF 1 1 0") == [1, 1]
+    cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"fast", {"w": "1"}, reply))
+    cluster.until_steady()
+    assert client.call("WAIT 1 0") == 0

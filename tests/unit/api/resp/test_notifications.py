@@ -1,0 +1,138 @@
+"""Keyspace events reach the subscribers of all nodes once. The oracle compares their names with Redis's."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from quorate.base.keyspace import prefix_end
+from quorate.base.ports import Space
+from quorate.data.database import Database
+from quorate.data.session import Session
+from quorate.data.types import strings
+from quorate.node.notifications.expiries import ROWS
+from quorate.node.notifications.service import LEASE_MS
+from quorate.node.store import MembershipChange
+from tests.unit.api.resp.three_servers import Client, Servers
+
+BOTH_KINDS = pytest.mark.parametrize("conflicts", ["siblings", "none"])
+
+
+def subscriber(cluster: Servers, classes: str = "EA") -> Client:
+    return cluster.client(2, f"CONFIG SET notify-keyspace-events {classes}", "PSUBSCRIBE __keyevent@*")
+
+
+@BOTH_KINDS
+def test_the_events_of_writes_through_other_nodes_arrive_in_order(conflicts: Any) -> None:
+    cluster = Servers(conflicts)
+    listener, writer = subscriber(cluster), cluster.client(1)
+    for line in ("SET a:k 1 EX 100", "INCR n", "HSET h f 1", "HDEL h f", "KV.PUT p 1", "RENAME p q", "DEL q absent"):
+        writer.call(line)
+    assert listener.events() == [
+        *("set a:k", "expire a:k", "incrby n", "hset h", "hdel h", "del h"),
+        *("set p", "rename_from p", "rename_to q", "del q"),
+    ]
+
+
+def test_writes_of_other_protocols_and_databases_have_events() -> None:
+    cluster = Servers()
+    listener = cluster.client(2, "CONFIG SET notify-keyspace-events K$", "PSUBSCRIBE *")
+    session = Session(Database(cluster.nodes[3], cluster.ports[3], cluster.ports[3], lambda: 0.5))
+    cluster.call(lambda reply: session.run(strings.put(session, (b"b", b"k"), b"1"), reply))
+    cluster.client(1, "SELECT 4", "SET b:k 1", "DEL b:k")
+    assert [one[2:] for one in listener.pushes()] == [[b"__keyspace@%d__:b:k" % number, b"set"] for number in (0, 4)]
+
+
+def test_transactions_that_race_publish_once_and_only_if_they_commit() -> None:
+    cluster = Servers()
+    listener, writers = subscriber(cluster), [cluster.client(node) for node in (1, 2, 3)]
+    for writer in writers:
+        writer.send(*["MULTI", "INCR a", "RPUSH b x", "EXEC"] * 4)
+    assert sorted(listener.events(3_000)) == ["incrby a"] * 12 + ["rpush b"] * 12
+    writer = cluster.client(1, "WATCH a", "INCR a", "MULTI", "DEL a", "DEL b", "EXEC")
+    writer.call("EVAL redis.call('lpop',KEYS[1]);redis.call('set','c',1) 1 b")
+    assert listener.events() == ["incrby a", "lpop b", "set c"]
+
+
+@BOTH_KINDS
+def test_each_expiry_is_announced_once_and_only_at_its_time(conflicts: Any) -> None:
+    cluster = Servers(conflicts)
+    writer = cluster.client(1, "SET gone 1 PX 1", "SET older 1 PX 1500")
+    listener = subscriber(cluster, "Ex")
+    for line in ("SET short 1 PX 1", "SADD set m", "PEXPIRE set 300", "SET longer 1 PX 300", "PEXPIRE longer 2500"):
+        writer.call(line)
+    for line in ("SET kept 1 PX 300", "PERSIST kept", "SET deleted 1 PX 300", "DEL deleted"):
+        writer.call(line)
+    assert listener.events(900) == ["expired short", "expired set"]
+    assert listener.events(1_000) == ["expired older"]
+    assert listener.events(2_000) == ["expired longer"]
+
+
+def test_fields_of_a_hash_have_their_own_events() -> None:
+    cluster = Servers()
+    listener = subscriber(cluster)
+    cluster.client(1, "HSET h a 1 b 2", "HPEXPIRE h 300 FIELDS 1 a", "HPEXPIRE h 700 FIELDS 1 b")
+    assert listener.events(1_000) == ["hset h", "hexpire h", "hexpire h", "hexpired h", "hexpired h", "del h"]
+
+
+@pytest.mark.extended
+@BOTH_KINDS
+def test_expiries_outlast_a_failure_and_a_restart_and_moved_keys_are_silent(conflicts: Any) -> None:
+    cluster = Servers(conflicts, anti_entropy=True)
+    listener, writer = subscriber(cluster), cluster.client(1)
+    for number in range(30):
+        writer.call(f"SET k{number} 1 PX {1_000 + 4_000 * (number % 2)}")
+        writer.call(f"SET lasting{number} 1")
+    listener.events()
+    cluster.kill(3)
+    assert sorted(listener.events(2_000)) == sorted(f"expired k{number}" for number in range(0, 30, 2))
+    cluster.restart(3)
+    assert sorted(listener.events(5_000)) == sorted(f"expired k{number}" for number in range(1, 30, 2))
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
+    cluster.until_steady()
+    assert listener.events() == []
+
+
+def test_a_replica_that_missed_a_new_ttl_announces_nothing() -> None:
+    cluster = Servers("siblings")
+    listener, writer = subscriber(cluster, "Ex"), cluster.client(1)
+    for number in range(12):
+        writer.call(f"SET k{number} 1 PX 1000")
+    cluster.cut(1, 3)
+    for number in range(12):
+        writer.call(f"SET k{number} 2 PX 60000")
+    assert listener.events(2_000) == []
+
+
+def test_nothing_is_kept_or_sent_after_the_last_subscriber_has_left() -> None:
+    cluster = Servers()
+    listener = subscriber(cluster)
+    cluster.client(1, "SET k 1 EX 1000")
+
+    def rows() -> int:
+        return sum(
+            len(list(one.ports.engine.scan(Space.META, ROWS, prefix_end(ROWS)))) for one in cluster.nodes.values()
+        )
+
+    listener.pushes()
+    assert rows() == 3
+    listener.call("PUNSUBSCRIBE")
+    cluster.world.run(LEASE_MS + 2_000)
+    assert rows() == 0
+    assert not any(server.announces for server in cluster.servers.values())
+
+
+def test_the_setting_applies_to_all_nodes_and_is_checked() -> None:
+    cluster = Servers()
+    client = cluster.client(1, "CONFIG SET Notify-Keyspace-Events KEA")
+    assert cluster.client(3).call("CONFIG GET notify-*") == [b"notify-keyspace-events", b"AKE"]
+    for wrong in ("notify-keyspace-events En", "notify-keyspace-events E slowlog-max-len 1", "as_redis maybe"):
+        assert client.call(f"CONFIG SET {wrong}").word == "ERR"
+    assert client.call("CONFIG GET notify-*")[1] == b"AKE"
+
+
+def test_new_features_are_refused_beside_nodes_of_the_last_release() -> None:
+    client = Servers(level=9).client(1)
+    for line in ("CONFIG SET notify-keyspace-events KEA", "CONFIG SET as_redis yes", "CLIENT TRACKING ON"):
+        assert "quorate level raise" in client.call(line).message

@@ -1,0 +1,174 @@
+"""A client that caches what it reads learns of every change, through any node, or is told to empty its cache."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from quorate.base import limits
+from quorate.base.failure import Failure
+from quorate.net.messages import PeerMessage
+from quorate.node.notifications.messages import KeysChanged
+from tests.oracle.replies import Typed
+from tests.unit.api.resp.three_servers import Servers
+from tests.unit.resp_session import command
+from tests.unit.user_examples import PASSWORD, user
+
+ON = "CLIENT TRACKING ON"
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_a_key_that_was_read_is_invalidated_once(conflicts: Any) -> None:
+    cluster = Servers(conflicts)
+    reader, writer = cluster.client(1, ON), cluster.client(2)
+    for write in (
+        "SET a:k 1",
+        "INCR a:k",
+        "MSET a:k 1 b 2",
+        "KV.PUT a:k 2",
+        "EXPIRE a:k 99",
+        "DEL a:k",
+        "HSET a:k f 1",
+    ):
+        reader.call("EXISTS a:k other")
+        writer.call(write)
+        assert reader.invalidated(150) == ["a:k"], write
+    writer.call("DEL a:k")
+    writer.call("DEL other")
+    assert reader.invalidated(3_000) == []
+
+
+def test_expiries_scripts_databases_and_deleted_buckets_invalidate() -> None:
+    cluster = Servers()
+    writer = cluster.client(2, "SET early 1 PX 600", "SET b:k 1")
+    reader = cluster.client(1, ON, "GET early", "EVAL_RO return(redis.call('get','undeclared')) 0")
+    writer.call("EVAL redis.call('set','undeclared',1) 0")
+    assert reader.invalidated(1_000) == ["undeclared", "early"]
+    for line in ("SELECT 2", "GET k"):
+        reader.call(line)
+    cluster.client(3, "SET k 1", "SELECT 2", "SET k 1")
+    assert reader.invalidated() == ["k"]
+    cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b"], reply))
+    assert "all" in reader.invalidated()
+
+
+@pytest.mark.parametrize(("mode", "choice", "told"), [("OPTIN", "YES", ["a", "c", "d"]), ("OPTOUT", "NO", ["b", "e"])])
+def test_caching_applies_to_the_next_command_or_transaction(mode: str, choice: str, told: list[str]) -> None:
+    cluster = Servers()
+    reader, caching = cluster.client(1, f"{ON} {mode}"), f"CLIENT CACHING {choice}"
+    reader.send(caching, "GET a", "GET b", caching, "MULTI", "PTTL c", "GET d", "EXEC", "GET e")
+    reader.pushes()
+    cluster.client(2, "MSET a 1 b 1 c 1 d 1 e 1")
+    assert reader.invalidated() == told
+
+
+def test_broadcasts_follow_prefixes_and_noloop_spares_the_writer() -> None:
+    cluster = Servers()
+    reader = cluster.client(1, f"{ON} BCAST PREFIX a: PREFIX b:x NOLOOP", "SET a:own 1", "MSET a:own 2 b:x 2")
+    cluster.client(2, "SET a:1 1", "SET b:y 1", "SET b:x1 1")
+    assert reader.invalidated() == ["a:1", "b:x1"]
+    assert reader.call("CLIENT TRACKINGINFO")[1::2] == [[b"on", b"bcast", b"noloop"], 0, [b"a:", b"b:x"]]
+    plain = cluster.client(3, f"{ON} NOLOOP")
+    plain.send("SET k 1", "GET k")
+    assert len(plain.pushes()) == 2
+    cluster.client(2, "SET k 2")
+    assert plain.invalidated() == ["k"]
+
+
+@pytest.mark.parametrize("node", [1, 3])
+def test_invalidations_are_redirected_to_a_client_of_any_node(node: int) -> None:
+    cluster = Servers()
+    target = cluster.client(node, "SUBSCRIBE __redis__:invalidate", resp3=False)
+    reader = cluster.client(1, f"{ON} REDIRECT {target.connection.number}", "MGET a b")
+    assert reader.call("CLIENT GETREDIR") == target.connection.number
+    writer = cluster.client(2, "SET a 1")
+    assert target.pushes() == [[b"message", b"__redis__:invalidate", [b"a"]]]
+    target.connection.connection_lost(None)
+    writer.call("SET b 1")
+    assert reader.pushes() == [[b"tracking-redir-broken", target.connection.number]]
+    assert "does not exist" in writer.call(f"{ON} REDIRECT {target.connection.number}").message
+
+
+@pytest.mark.parametrize("loss", ["a dropped message", "a dead node", "a one-sided cut", "an unknown outcome"])
+def test_the_cache_is_emptied_if_an_invalidation_may_be_lost(loss: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Servers()
+    reader, writer, transmit = cluster.client(1, ON, "GET k"), cluster.client(3), cluster.transmit
+
+    def lossy(sender: int, target: int, message: PeerMessage) -> None:
+        if not isinstance(message, KeysChanged):
+            transmit(sender, target, message)
+
+    if loss == "a dropped message":
+        monkeypatch.setattr(cluster, "transmit", lossy)
+        writer.call("SET k 1")
+    elif loss == "a dead node":
+        cluster.kill(3)
+    elif loss == "a one-sided cut":
+        cluster.cut(1, 3)
+    else:
+        monkeypatch.setattr(cluster.nodes[3], "put", lambda request, reply: reply(Failure("unknown", "no answer")))
+        writer.call("SET k 1")
+    assert "all" in reader.invalidated(1_100)
+    reader.pushes(3_000)
+    assert ("all" in reader.invalidated(1_100)) == (loss == "a one-sided cut")
+
+
+def test_a_write_that_reaches_the_replicas_late_invalidates_again() -> None:
+    cluster = Servers("siblings", size=5)
+    replicas, others = cluster.preference_list(b"k")
+    reader, writer = cluster.client(replicas[0], ON), cluster.client(others[0])
+    cluster.isolate(*others)
+    assert writer.call("SET b:k 1") == b"OK"
+    reader.call("GET b:k")
+    reader.pushes()
+    cluster.heal()
+    assert "b:k" in reader.invalidated(5_000)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_no_stale_value_stays_cached_while_reads_and_writes_race(conflicts: Any) -> None:
+    cluster, random = Servers(conflicts), Random(1)
+    reader, writers = cluster.client(1, ON), [cluster.client(node) for node in (1, 2, 3)]
+    for number in range(40):
+        random.choice(writers).send(f"SET k {number}")
+        cluster.world.run(random.random() * 3)
+        reader.send(*random.choice([["GET k"], ["MULTI", "GET k", "PTTL k", "EXEC"]]))
+        reader.wait(150)
+        last, reader.received = reader.received[-1], []
+        is_invalidated = isinstance(last, Typed) and last.type == ">"
+        assert is_invalidated or (last[0] if isinstance(last, list) else last) == b"%d" % number
+
+
+def test_the_oldest_keys_are_invalidated_at_the_limit_of_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "TRACKED_BYTES_MAX", 5 * limits.KEY_IN_USE_BYTES)
+    cluster = Servers()
+    reader = cluster.client(1, ON, "MGET a b c d")
+    assert reader.invalidated() == ["a", "b"]
+    reader.call("RESET")
+    assert not cluster.servers[1].tracking.readers
+
+
+def test_a_user_learns_nothing_of_other_buckets_or_other_users_clients() -> None:
+    cluster = Servers()
+    admin = cluster.client(1)
+    cluster.servers[1].logins.renew({"ann": user(read=("a",))})
+    broadcast, plain = cluster.client(1), cluster.client(1)
+    for client, options in ((broadcast, "BCAST"), (plain, "")):
+        client.connection.data_received(command("AUTH", "ann", PASSWORD))
+        client.send(f"{ON} {options}", "GET b:k")
+        assert client.pushes(1_000)[:2] == [b"OK", b"OK"]
+    cluster.client(2, "MSET a:k 1 b:k 1")
+    assert (broadcast.invalidated(), plain.invalidated()) == (["a:k"], [])
+    assert plain.call(f"{ON} REDIRECT {admin.connection.number}").word == "ERR"
+
+
+def test_contradictory_options_are_refused() -> None:
+    client = Servers(size=1).client(1)
+    for options in ("PREFIX a", "BCAST OPTIN", "OPTIN OPTOUT", "BCAST PREFIX a PREFIX ab", "REDIRECT x", "SOON"):
+        assert client.call(f"{ON} {options}").word == "ERR"
+    assert client.call("CLIENT CACHING YES").word == "ERR"
+    assert client.call("CLIENT GETREDIR") == -1
+    client.call(f"{ON} OPTIN")
+    assert [client.call(f"{ON} {options}").word for options in ("BCAST", "OPTOUT")] == ["ERR", "ERR"]
