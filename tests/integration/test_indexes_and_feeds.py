@@ -77,6 +77,18 @@ def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_pat
             users.delete("ada")
             assert next(change["event"] for change in stream if change.get("key") == "ada") == "del"
 
+        cluster.node(2).kill()
+        index, changes = users.index("age"), users.changes(partial=True)
+        assert [key for key, _ in index.query(partial=True)] == ["grace", "alan"] and index.incomplete
+        assert {change.key for change in changes} == {"ada", "alan", "grace"} and changes.incomplete
+        for path in ("indexes/age?partial=true", "changes?partial=true"):
+            assert json.load(http(cluster, path))["incomplete"]
+        with http(cluster, "changes?partial=true", Accept="text/event-stream") as stream:
+            assert next(line for line in stream if line.startswith(b"event: ")) == b"event: incomplete\n"
+        for arguments in (("index", "query", "users", "age"), ("watch", "users", "--all", "--once")):
+            done = succeeded(cluster, *arguments, "--partial")
+            assert b"grace" in done.stdout and b"may be missing" in done.stderr
+
     other = make_cluster(1)
     run(other, "restore", tmp_path / "backups")
     run(other, "index", "create", "users", "age", "--type", "number")  # It waits for the backfill.

@@ -27,9 +27,10 @@ SYNTAX: Final = {
     "KV.INDEX": ("CREATE bucket name field [TEXT|NUMBER]",
                  "Creates an index. Also `DROP bucket name` and `LIST bucket`."),
     "KV.QUERY": ("bucket index [EQ value] [FROM value] [TO value] [REV] [VALUES] [LIMIT n] [CURSOR cursor] "
-                 "[TIMEOUT ms]", "Queries an index, and replies like `KV.RANGE`."),
+                 "[PARTIAL] [TIMEOUT ms]",
+                 "Queries an index, and replies like `KV.RANGE`. `PARTIAL` appends 1 or 0: whether it is incomplete."),
     "KV.FEED": ("ON|OFF bucket", "Turns the change feed on or off."),
-    "KV.CHANGES": ("bucket [CURSOR cursor] [LIMIT n] [WAIT ms] [TIMEOUT ms]",
+    "KV.CHANGES": ("bucket [CURSOR cursor] [LIMIT n] [WAIT ms] [PARTIAL] [TIMEOUT ms]",
                    "Returns `[cursor, changes, more]`. Each change is `[key, event, KV.GET reply]`. "
                    "`WAIT`, at most 5000, waits for one."),
     "KV.BUCKET": ("bucket [name=value …]", "Shows or changes a bucket's properties."),

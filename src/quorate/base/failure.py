@@ -8,7 +8,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.base.limits import CHANGES_MAX, MEMBERS_MAX
+from quorate.base.limits import CATCH_UP_PAUSE_MS, CHANGES_MAX, MEMBERS_MAX
 from quorate.base.ranges import Body, Count, Reason, Text
 
 FailureKind = Literal["caller", "wrong type", "unavailable", "overloaded", "unknown", "stale"]
@@ -48,3 +48,7 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     def code(self) -> Code | None:
         """The `Code` that matches `message`, or None. Callers must branch on this, never on the text."""
         return _CODES.get(self.message)
+
+    def may_pass_within(self, left_ms: float) -> bool:
+        """True if replicas that are catching up have caused this failure, and there is time to try again."""
+        return self.kind == "unavailable" and self.retry_after_ms == CATCH_UP_PAUSE_MS < left_ms / 3

@@ -308,6 +308,8 @@ CANDIDACY_MEMBERS_MAX: Final = 64
 """How many members a joining node asks in one round."""
 
 # Requests.
+CATCH_UP_PAUSE_MS: Final = 50
+"""A request that lacks only replicas that are catching up is repeated after this long, until little time is left."""
 REQUEST_TIMEOUT_DEFAULT_MS: Final = 1_000
 ATTEMPT_FIRST: Final = 1_000
 ATTEMPT_MAX: Final = 1_000_000

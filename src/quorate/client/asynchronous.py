@@ -376,13 +376,14 @@ class Bucket:
         """Turn the bucket's change feed on or off. Safe to repeat. Returns when `changes` can be called."""
         await set_feed(self._calls, self._name, on)
 
-    def changes(self, cursor: str | None = None, follow: bool = False) -> Changes:
+    def changes(self, cursor: str | None = None, follow: bool = False, partial: bool = False) -> Changes:
         """Iterate over the keys that have changed since `cursor`, each with its present state, at least once.
 
         Without a cursor, all keys come first; with "now", none do. The iteration ends when it has caught up, unless it
         is to `follow` the feed. Continue later from its `cursor` attribute. Raises `CallerError` if that is too old.
+        With `partial`, it goes on while too few replicas answer, and sets its attribute `incomplete`.
         """
-        return Changes(self._calls, self._name, self._codec, cursor or "", follow)
+        return Changes(self._calls, self._name, self._codec, cursor or "", follow, partial)
 
     def counter(self, key: Key) -> Counter:
         """Return the counter under `key`. Concurrent increments all count."""

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import AsyncIterator, Callable, Coroutine
 from datetime import timedelta
-from functools import partial
 from time import monotonic
 from typing import Any, Final, TypeVar
 
@@ -40,6 +40,8 @@ class Index:
         self._bucket = bucket
         self._name = name
         self._codec = codec
+        self.incomplete = False
+        """True if too few replicas have answered for some page of the latest `partial` query."""
 
     async def create(
         self, field: str | None = None, type: str = "text", wait: float | timedelta = 600
@@ -71,12 +73,16 @@ class Index:
         stop: Value | None = None,
         limit: int | None = None,
         reverse: bool = False,
+        partial: bool = False,
     ) -> AsyncIterator[tuple[str, Got]]:
         """The keys whose field equals `value`, or is in `start` <= field < `stop`, with what they hold.
 
         They are ordered by the field, then by key. At most `limit` keys, which are read page by page.
+        With `partial`, too few replicas are no error: keys may then be missing or outdated, and `incomplete` is set.
         """
-        return paged(partial(self.page, value, start=start, stop=stop, reverse=reverse), limit)
+        return paged(
+            functools.partial(self.page, value, start=start, stop=stop, reverse=reverse, partial=partial), limit
+        )
 
     async def page(
         self,
@@ -87,11 +93,14 @@ class Index:
         limit: int = 100,
         reverse: bool = False,
         cursor: str = "",
+        partial: bool = False,
     ) -> tuple[list[tuple[str, Got]], str]:
         """Return one page of a `query`, and the cursor of the next page. Only an empty cursor marks the last page."""
         conditions = {b"EQ": value, b"FROM": start, b"TO": stop}
-        command = query_command(self._bucket, self._name, conditions, commands.page_size(limit), reverse, cursor)
+        size = commands.page_size(limit)
+        command = query_command(self._bucket, self._name, conditions, size, reverse, cursor, bool(partial))
         reply = await self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))
+        self.incomplete = reply[2:3] == [1] or (self.incomplete and bool(cursor))
         return hits_of_reply(reply, self._codec)
 
     async def _ask(self, action: str, *arguments: str) -> list[dict[str, Any]]:
@@ -125,20 +134,26 @@ async def ask_indexes(calls: AsyncCalls, action: str, bucket: bytes, *arguments:
 class Changes:
     """An iterator over the changes of a bucket. Made by `Bucket.changes`."""
 
-    def __init__(self, calls: AsyncCalls, bucket: bytes, codec: Codec | None, cursor: str, follow: bool) -> None:
+    def __init__(
+        self, calls: AsyncCalls, bucket: bytes, codec: Codec | None, cursor: str, follow: bool, partial: bool = False
+    ) -> None:
         self._calls = calls
         self._bucket = bucket
         self._codec = codec
         self._follow = follow
+        self._partial = bool(partial)
+        self.incomplete = False
+        """True if too few replicas have answered the latest `partial` read."""
         self.cursor = cursor
         """The position to resume from. Store it after handling a change. Resuming may repeat some changes."""
 
     async def __aiter__(self) -> AsyncIterator[Change]:
         repeats = Repeats()
         while True:
-            command = changes_command(self._bucket, self.cursor)
+            command = changes_command(self._bucket, self.cursor, self._partial)
             reply = await self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))
             changes, cursor, more = changes_of_reply(reply, self._codec, repeats)
+            self.incomplete = reply[3:4] == [1]
             for change in changes:
                 if change is changes[-1]:
                     self.cursor = cursor

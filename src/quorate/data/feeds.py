@@ -14,7 +14,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data.fan_out import for_each
-from quorate.data.indexes import value_to_send
+from quorate.data.indexes import read_listed, value_to_send
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.dynamo.quorum.requests import GetResult
@@ -60,10 +60,18 @@ class ChangesPage(NamedTuple):
     """False if the reader has caught up."""
     read_ms: float = -inf
     """The monotonic time at which the read began."""
+    incomplete: bool = False
+    """True if too few replicas have answered a partial read. A later page repeats what this one may have missed."""
 
 
 async def changes(
-    session: Session, node: Store, bucket: bytes, cursor: str = "", limit: int = 100, values: bool = True
+    session: Session,
+    node: Store,
+    bucket: bytes,
+    cursor: str = "",
+    limit: int = 100,
+    values: bool = True,
+    is_partial: bool = False,
 ) -> ChangesPage:
     """Up to `limit` changes. Without a cursor, the feed begins with all keys of the bucket."""
     check_bucket_name(bucket)
@@ -73,16 +81,21 @@ async def changes(
     if (start.feed, start.bucket_epoch) != identity:
         raise CallerError(REPLACED)
     members = {member.number for member in node.ring().members}
-    start = replace(start, positions={number: at for number, at in start.positions.items() if number in members})
-    request = FeedRequest(bucket, start, 0 if cursor == NOW else min(limit, LIST_PAGE_KEYS_MAX), session.left_ms())
-    lists = await steps.Wait[dict[int, FeedList] | Failure](partial(node.indexes.feed_lists, request))
-    if isinstance(lists, Failure):
-        raise Failed(lists)
-    found = await _read(session, bucket, _keys_in(lists, limit), values)
+    positions = (is_partial and start.ahead) or start.positions
+    asked = replace(start, positions={number: at for number, at in positions.items() if number in members})
+    request = FeedRequest(bucket, asked, 0 if cursor == NOW else min(limit, LIST_PAGE_KEYS_MAX), partial=is_partial)
+    lists: dict[int, FeedList] = await session.ask(node.indexes.feed_lists, request)
+    incomplete = any(listed.incomplete for listed in lists.values())
+    if positions is start.ahead and not incomplete:
+        return ChangesPage([], feed_protocol.encode_cursor(replace(start, ahead={})), True, read_ms)
+    keys = _keys_in(lists, limit)
+    found, count = await _read(session, bucket, keys, values, incomplete)
     if identity != _identity(node, bucket):
         raise CallerError(REPLACED)
-    end, more = feed_protocol.advanced(start, lists, {change.key for change in found}, now_ms)
-    return ChangesPage(found, feed_protocol.encode_cursor(end), more, read_ms)
+    end, more = feed_protocol.advanced(asked, lists, {key for key, _ in keys[:count]}, now_ms)
+    if incomplete and cursor != NOW:
+        end = replace(start, ahead=end.positions)
+    return ChangesPage(found, feed_protocol.encode_cursor(end), more, read_ms, incomplete)
 
 
 async def wait(session: Session, node: Store, bucket: bytes, page: ChangesPage, wait_ms: int = WAIT_MS_MAX) -> bool:
@@ -111,18 +124,23 @@ def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]
     return list(expired.items())[:limit]
 
 
-async def _read(session: Session, bucket: bytes, keys: list[tuple[bytes, bool]], values: bool) -> list[KeyChange]:
-    """Read the keys in order, and stop when their values fill a page."""
+async def _read(
+    session: Session, bucket: bytes, keys: list[tuple[bytes, bool]], values: bool, incomplete: bool
+) -> tuple[list[KeyChange], int]:
+    """Read the keys in order, and stop when their values fill a page. Also returns how many keys it has passed."""
     found: list[KeyChange] = []
-    size_bytes, largest_bytes, count = 0, 1, _FIRST_READS
-    while batch := keys[len(found) : len(found) + count]:
-        results = await for_each(session, batch, lambda entry: session.get((bucket, entry[0])))
+    size_bytes, largest_bytes, count, passed = 0, 1, _FIRST_READS, 0
+    while batch := keys[passed : passed + count]:
+        results = await for_each(session, batch, lambda entry: read_listed(session, (bucket, entry[0]), incomplete))
         for (key, expired), result in zip(batch, results, strict=True):
+            passed += 1
+            if result is None:
+                continue
             shown = await value_to_send(session, (bucket, key), result) if values else result
             found.append(KeyChange(key, "set" if result.found else "expired" if expired else "del", shown))
             size = size_of(shown) + len(key)
             size_bytes, largest_bytes = size_bytes + size, max(largest_bytes, size)
             if size_bytes >= RANGE_BYTES_MAX:
-                return found
+                return found, passed
         count = min(LISTED_READS_MAX, max(1, RANGE_BYTES_MAX // largest_bytes))
-    return found
+    return found, passed

@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 from xxhash import xxh3_64_digest
 
-from quorate.base import steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
@@ -50,6 +49,7 @@ class Query(NamedTuple):
     limit: int = 100
     cursor: str = ""
     values: bool = False
+    partial: bool = False
 
 
 async def query(session: Session, node: Store, request: Query) -> KeysPage:
@@ -64,11 +64,22 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     tag = xxh3_64_digest(repr((index.id, node.bucket_epoch(bucket), span.begin, span.end, span.reverse)).encode())
     if request.cursor:
         span = _resumed(span, request.cursor, tag)
-    walk = Walk(session, node, bucket, index, span)
+    walk = Walk(session, node, bucket, index, span, is_partial=request.partial)
     hits, rest = await _page(session, walk, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
     values = [await value_to_send(session, (bucket, hit.key), hit.result) for hit in hits if request.values]
-    return KeysPage([hit.key for hit in hits], urlsafe_b64encode(cursor).decode().rstrip("="), values)
+    return KeysPage([hit.key for hit in hits], urlsafe_b64encode(cursor).decode().rstrip("="), values, walk.incomplete)
+
+
+async def read_listed(session: Session, key: Key, incomplete: bool) -> GetResult | None:
+    """Read a key that an index or a feed has listed. For an `incomplete` page, one replica is enough, and the result is
+    None if even that fails. A `conflicts=none` key always needs a majority."""
+    try:
+        return await session.get(key, int(incomplete))
+    except Failed as error:
+        if not incomplete or error.failure.kind != "unavailable":
+            raise
+        return None
 
 
 async def value_to_send(session: Session, key: Key, result: GetResult) -> GetResult:
@@ -134,12 +145,20 @@ class Walk:
     """
 
     def __init__(
-        self, session: Session, node: Store, bucket: bytes, index: Index, span: IndexRange, slot: int | None = None
+        self,
+        session: Session,
+        node: Store,
+        bucket: bytes,
+        index: Index,
+        span: IndexRange,
+        slot: int | None = None,
+        is_partial: bool = False,
     ) -> None:
         require(session.account, Need.READ, bucket)
         self._session = session
         self._node = node
-        self._request = EntriesRequest(bucket, index.id, span, 1, slot)
+        self._request = EntriesRequest(bucket, index.id, span, 1, slot, partial=is_partial)
+        self.incomplete = False
         self._index = index
         self._epoch = node.bucket_epoch(bucket)
         self._began_ms: float | None = None
@@ -187,15 +206,15 @@ class Walk:
         else:
             await session.pause()
             age_ms = 1 + int(clock.monotonic_ms() - self._began_ms)
-        request = replace(self._request, span=span, limit=limit, timeout_ms=session.left_ms(), age_ms=age_ms)
-        listed = await steps.Wait[EntriesPage | Failure](partial(self._node.indexes.entries, request))
-        if isinstance(listed, Failure):
-            raise Failed(listed)
+        request = replace(self._request, span=span, limit=limit, age_ms=age_ms)
+        listed: EntriesPage = await session.ask(self._node.indexes.entries, request)
+        self.incomplete |= listed.incomplete
         self._listed, self._request = listed, replace(self._request, limit=limit, members=listed.members)
 
     async def _read(self, key: bytes) -> list[Hit]:
         name = self._request.bucket, key
-        result = await self._session.get(name)
+        if (result := await read_listed(self._session, name, self.incomplete)) is None:
+            return []
         self._largest_bytes = max(self._largest_bytes, size_of(result), 1)
         terms = await paged_reads.look(self._session, name, result, partial(shown_terms, self._index, result.siblings))
         hits = [Hit(term + key, key, result) for term in sorted(terms) if self._request.span.contains(term + key)]

@@ -21,7 +21,13 @@ from quorate.base import steps
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.limits import EXPIRED_FIELDS_MAX, PUSH_WAIT_MS, REQUEST_TIMEOUT_MAX_MS, SHORT_NAME_BYTES_MAX
+from quorate.base.limits import (
+    EXPIRED_FIELDS_MAX,
+    PUSH_WAIT_MS,
+    REQUEST_TIMEOUT_DEFAULT_MS,
+    REQUEST_TIMEOUT_MAX_MS,
+    SHORT_NAME_BYTES_MAX,
+)
 from quorate.data import events
 from quorate.data.database import Database
 from quorate.data.failures import HAS_REGISTERS
@@ -35,13 +41,15 @@ from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.changes import DROP_EXPIRED, REMOVE, Change, adds_data, sets_field_ttls, writes_stream
 from quorate.node.crdt.elements import HASH
+from quorate.node.indexes.feed_protocol import FeedRequest
+from quorate.node.indexes.queries import EntriesRequest
 from quorate.node.notifications.protocol import SUBSCRIBES
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
 from quorate.node.users.users import EVERYTHING, Account
 
 T = TypeVar("T")
-R = TypeVar("R", PutRequest, ExpiryRequest)
+R = TypeVar("R", PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)
 Operation = Coroutine[Any, Any, T]
 """A coroutine of the data layer. It may raise `Failed` or `CallerError`."""
 
@@ -241,7 +249,7 @@ class Session:
         else:
             answer = await steps.Wait(partial(send, request))
         if type(answer) is Failure:
-            answer = await self._when_selected(send, request, answer)
+            answer = await self._when_ready(send, request, answer)
             if type(answer) is Failure and answer.code is Code.NO_OBSERVED_RESETS:
                 # The command chose this form of write before the bucket changed, so the client is not at fault.
                 answer = HAS_REGISTERS
@@ -316,25 +324,30 @@ class Session:
 
     async def change_expiry(self, request: ExpiryRequest) -> ExpiryResult:
         require(self.account, Need.WRITE, request.bucket)
-        request = replace(request, timeout_ms=self.left_ms())
-        answer: ExpiryResult | Failure = await steps.Wait(partial(self.store.change_expiry, request))
-        if type(answer) is Failure:
-            answer = await self._when_selected(self.store.change_expiry, request, answer)
-        result = _checked(answer)
+        result: ExpiryResult = await self.ask(self.store.change_expiry, request)
         refused = request.strings_only and result.collection is not None
         self.has_written = self.has_written or (result.done and not refused)
         if result.done and not refused:
             self.note((request.bucket, request.key), events.effects_of_expiry(request, result, self.now_ms()))
         return result
 
-    async def _when_selected(
+    async def ask(self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R) -> T:
+        """Send `request` to the store with this command's time limit, and return the result."""
+        request = replace(request, timeout_ms=self.left_ms())
+        answer: T | Failure = await steps.Wait(partial(ask, request))
+        return _checked(await self._when_ready(ask, request, answer) if type(answer) is Failure else answer)
+
+    async def _when_ready(
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
     ) -> T | Failure:
-        """Retry a write for as long as its coordinator is still preparing the collection for it."""
+        """Retry a request while replicas are catching up, or its coordinator is preparing the collection for it."""
         clock = self.database.clock
-        ends_ms = self._ends_ms or clock.monotonic_ms() + (0 if request.timeout_ms else REQUEST_TIMEOUT_MAX_MS)
-        while isinstance(answer, Failure) and answer.code is Code.PREPARING:
-            if clock.monotonic_ms() + answer.retry_after_ms >= ends_ms or not self.connected:
+        began_ms = clock.monotonic_ms()
+        while isinstance(answer, Failure) and self.connected:
+            is_preparing = answer.code is Code.PREPARING
+            limit_ms = REQUEST_TIMEOUT_MAX_MS if is_preparing else REQUEST_TIMEOUT_DEFAULT_MS
+            left_ms = (self._ends_ms or began_ms + (0 if request.timeout_ms else limit_ms)) - clock.monotonic_ms()
+            if not (answer.retry_after_ms < left_ms if is_preparing else answer.may_pass_within(left_ms)):
                 break
             await self.pause(answer.retry_after_ms)
             answer = await steps.Wait(partial(ask, replace(request, timeout_ms=self.left_ms())))
@@ -344,9 +357,7 @@ class Session:
         """List a page of keys. For `ALL_BUCKETS`, the caller must drop those that the user may not read."""
         if request.bucket != ALL_BUCKETS:
             require(self.account, Need.READ, request.bucket)
-        request = replace(request, timeout_ms=self.left_ms())
-        answer: KeysPage | Failure = await steps.Wait(lambda resume: self.store.keys(request, resume))
-        return _checked(answer)
+        return await self.ask(self.store.keys, request)
 
     async def pause(self, delay_ms: float = 0) -> None:
         """Let other requests run, for at least `delay_ms`. A transaction's copies do not change during the pause.

@@ -415,6 +415,7 @@ class Node:
         introductions.on_state += [self.missed.on_state, self._on_peer_state]
         bootstrap.introduce = introductions.begin
         self.handoff = NodeHandoff(self.coordinator)
+        self.handoff.on_served = introductions.begin
         self.health = Health(ports, peers, load, self.handoff.wake)
         self.anti_entropy = NodeAntiEntropy(self.coordinator, ring_service.plan_bootstrap, self.handoff.delivers_to)
         self._repair = Repair(self.coordinator, self.anti_entropy)

@@ -102,6 +102,8 @@ class KeysPage(msgspec.Struct, frozen=True):
     """The cursor for the next page, or empty after the last. Any page may be short or empty."""
     results: list[GetResult] = []
     """The value of each key, if values were requested."""
+    incomplete: bool = False
+    """True if too few replicas have answered a partial index query, so that keys may be missing or outdated."""
 
 
 FIXED_REGION: Final = "a node cannot change its region. Join a new node there, and remove this one"

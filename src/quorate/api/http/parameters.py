@@ -226,6 +226,7 @@ TO = Parameter(
 REVERSE = _flag("reverse", "`true`: the last key first.")
 CONFIGURED = _flag("configured", "`true`: only the buckets whose properties were set, without sizes.")
 FORCE = _flag("force", "`true`: go ahead even if the members out of reach could acknowledge writes, which may be lost.")
+PARTIAL = _flag("partial", "`true`: if too few replicas answer, return what they have, marked as `incomplete`.")
 WITH_VALUES = _flag("values", "`true`: include the values.")
 LIMIT = _number("limit", "How many keys a page has at most; 100 by default.", 1, LIST_PAGE_KEYS_MAX)
 CURSOR = Parameter(

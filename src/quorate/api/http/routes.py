@@ -251,8 +251,8 @@ INDEXES = (
     Route(
         "GET", _INDEX_PATH, "queryIndex", "Find keys by a field's value or range.", indexes.query_index,
         (Answer(200, "A page of keys.", indexes.QueryDocument), _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, indexes.INDEX, *indexes.CONDITIONS, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR, p.TIMEOUT_MS),
-        group="buckets",
+        (p.BUCKET, indexes.INDEX, *indexes.CONDITIONS, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR, p.PARTIAL,
+         p.TIMEOUT_MS), group="buckets",
     ),
     Route(
         "PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.turn_on, (*_INDEXES, _REFUSED), (p.BUCKET,),
@@ -266,7 +266,7 @@ INDEXES = (
         "GET", _FEED_PATH, "getChanges", "The keys that have changed since a cursor.", feeds.get_changes,
         (Answer(200, "A page, or server-sent events if Accept asks for them.", feeds.ChangesDocument,
                 (feeds.EVENT_STREAM,)), _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, feeds.CURSOR, feeds.LAST_EVENT, p.LIMIT, p.TIMEOUT_MS), group="buckets",
+        (p.BUCKET, feeds.CURSOR, feeds.LAST_EVENT, p.LIMIT, p.PARTIAL, p.TIMEOUT_MS), group="buckets",
     ),
 )  # fmt: skip
 

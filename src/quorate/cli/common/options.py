@@ -55,6 +55,11 @@ timeout_option = click.option(
     type=click.IntRange(1, REQUEST_TIMEOUT_MAX_MS),
     help="Time limit of the request.",
 )
+partial_option = click.option("--partial", is_flag=True, help="If too few replicas answer, print what they have.")
+
+
+def warn_of_gaps() -> None:
+    click.echo("warning: too few replicas answer, so keys may be missing or outdated", err=True)
 
 
 def bucket_bytes(text: str) -> bytes:

@@ -71,6 +71,8 @@ class Link:
         self._reply_timeout_s = reply_timeout_s
         self._patience_ms = patience_ms
         self._connection: Connection | None = None
+        self.incomplete = False
+        """True once a listing with PARTIAL has lacked replicas."""
         self._patiently(self._connect)
 
     def command(self, *arguments: bytes | str | int, write: bool = False) -> Any:
@@ -165,7 +167,8 @@ class Link:
         cursor = b""
         while limit != 0:
             size = min(limit or LIST_PAGE_KEYS_MAX, LIST_PAGE_KEYS_MAX)
-            following, entries, *_ = self.command(*command, "LIMIT", size, *([b"CURSOR", cursor] if cursor else []))
+            following, entries, *mark = self.command(*command, "LIMIT", size, *([b"CURSOR", cursor] if cursor else []))
+            self.incomplete |= mark[:1] == [1]
             yield entries, bool(following)
             if not following:
                 return

@@ -11,7 +11,7 @@ import click
 from quorate.base.errors import CallerError
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.bucket_names import warn_if_unknown
-from quorate.cli.common.options import LocalPath, bucket_bytes, write_bytes
+from quorate.cli.common.options import LocalPath, bucket_bytes, partial_option, warn_of_gaps, write_bytes
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import show_document
@@ -54,28 +54,33 @@ def feed_command(action: str, bucket: str, cluster: Cluster, as_json: bool) -> N
     help="Continue from the cursor in this file, if it exists, and keep it up to date.",
 )
 @click.option("--once", is_flag=True, help="Stop when all changes so far are printed.")
+@partial_option
 @node_options
 def watch_command(
-    bucket: str, every: bool, cursor_file: Path | None, once: bool, cluster: Cluster, as_json: bool
+    bucket: str, every: bool, cursor_file: Path | None, once: bool, partial: bool, cluster: Cluster, as_json: bool
 ) -> None:
     """Print the keys of BUCKET as they change.
 
     Each line has the event (set, del or expired) and the key. With --json, it is a JSON object that also has the
     values. The bucket needs a change feed: `quorate feed on BUCKET`.
     """
-    command: list[bytes | str | int] = ["KV.CHANGES", bucket_bytes(bucket), "LIMIT", LIST_PAGE_KEYS_MAX, "CURSOR"]
+    command: list[bytes | str | int] = ["KV.CHANGES", bucket_bytes(bucket), "LIMIT", LIST_PAGE_KEYS_MAX]
+    command += ["PARTIAL", "CURSOR"] if partial else ["CURSOR"]
     cursor, repeats, more = _stored(cursor_file) or (b"" if every else NOW.encode()), Repeats(), True
     wait: list[str | int] = [] if once else ["WAIT", WAIT_MS_MAX]
     with cluster.link(patience_ms=PATIENCE_MS) as link:
         while more or not once:
             time.sleep(0 if more else POLL_MS / 1000)
             try:
-                cursor, rows, more, *_ = link.command(*command, cursor, *([] if more else wait))
+                cursor, rows, more, *mark = link.command(*command, cursor, *([] if more else wait))
             except CallerError:
                 if more or not wait:
                     raise
                 wait = []  # Quorate 0.10 does not know WAIT.
                 continue
+            if mark[:1] == [1] and not link.incomplete:
+                warn_of_gaps()
+            link.incomplete = mark[:1] == [1]
             write_bytes(b"".join([_line(row, as_json) for row in unrepeated(rows, repeats)]))
             if cursor_file is not None:
                 _store(cursor_file, cursor)

@@ -9,7 +9,7 @@ import click
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.common.bucket_names import warn_if_unknown
-from quorate.cli.common.options import bucket_bytes, write_bytes
+from quorate.cli.common.options import bucket_bytes, partial_option, warn_of_gaps, write_bytes
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table, shown, table_of
@@ -111,6 +111,7 @@ def _count(link: Link, bucket: bytes, name: str, count_all: bool) -> tuple[int |
 @click.option("--to", "stop", help="Upper bound of the field, exclusive.")
 @click.option("--reverse", is_flag=True, help="List the greatest first.")
 @click.option("--limit", type=click.IntRange(min=1), help="List at most this many keys.")
+@partial_option
 @node_options
 def query_command(
     bucket: str,
@@ -120,6 +121,7 @@ def query_command(
     stop: str | None,
     reverse: bool,
     limit: int | None,
+    partial: bool,
     cluster: Cluster,
     as_json: bool,
 ) -> None:
@@ -130,10 +132,12 @@ def query_command(
     command: list[bytes | str] = ["KV.QUERY", bucket_bytes(bucket), name]
     for option, text in (("EQ", value), ("FROM", start), ("TO", stop)):
         command += [] if text is None else [option, text]
-    command += [option for option, given in (("REV", reverse), ("VALUES", as_json)) if given]
+    command += [option for option, given in (("REV", reverse), ("VALUES", as_json), ("PARTIAL", partial)) if given]
     with cluster.link() as link:
         for entries, _ in link.pages(command, limit):
             write_bytes(b"".join([_json_line(*entry) if as_json else key_line(entry) for entry in entries]))
+        if link.incomplete:
+            warn_of_gaps()
 
 
 def _json_line(key: bytes, got: list[Any]) -> bytes:

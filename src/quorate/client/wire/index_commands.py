@@ -25,9 +25,15 @@ def index_command(action: str, bucket: bytes, *arguments: str) -> Command:
 
 
 def query_command(
-    bucket: bytes, index: str, conditions: dict[bytes, Value | None], limit: int, reverse: bool, cursor: str
+    bucket: bytes,
+    index: str,
+    conditions: dict[bytes, Value | None],
+    limit: int,
+    reverse: bool,
+    cursor: str,
+    partial: bool = False,
 ) -> Command:
-    arguments = [b"KV.QUERY", bucket, _text(index), b"VALUES", *([b"REV"] if reverse else [])]
+    arguments = [b"KV.QUERY", bucket, _text(index), b"VALUES", *([b"REV"] if reverse else []), *[b"PARTIAL"] * partial]
     for name, value in conditions.items():
         arguments += [] if value is None else [name, _text(value)]
     head = listing_head(arguments, limit, [(b"CURSOR", cursor.encode())])
@@ -68,10 +74,10 @@ def feed_command(bucket: bytes, on: bool) -> Command:
     return Command("KV.FEED", encode(b"KV.FEED", b"ON" if on else b"OFF", bucket), bytes, Safety.READ)
 
 
-def changes_command(bucket: bytes, cursor: object) -> Command:
+def changes_command(bucket: bytes, cursor: object, partial: bool = False) -> Command:
     if not isinstance(cursor, str):
         raise CallerError(f"a cursor is a string; got a {type(cursor).__name__}")
-    head = listing_head((b"KV.CHANGES", bucket), PAGE_CHANGES, [(b"CURSOR", cursor.encode())])
+    head = listing_head((b"KV.CHANGES", bucket, *[b"PARTIAL"] * partial), PAGE_CHANGES, [(b"CURSOR", cursor.encode())])
     return Command("KV.CHANGES", head, list, Safety.READ, timed=True)
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
 from quorate.base.failure import Failure, FailureKind
+from quorate.base.limits import CATCH_UP_PAUSE_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.failure_detector import FailureDetector
@@ -121,6 +122,23 @@ class Peers:
     def failure(self, kind: FailureKind, message: str, missing: list[int]) -> Failure:
         """Return a failure that names the `missing` replicas."""
         return Failure(kind, message, self.names(sorted(missing)))
+
+    def shortage(self, message: str, missing: list[int], lagging: Container[int], spare: int) -> Failure:
+        """Return the failure of a request that can do without only `spare` replicas, and lacks the `missing` ones.
+
+        Those in `lagging` are up, but still catching up. If they would be enough, the failure asks for a retry.
+        """
+        away, behind = [one for one in missing if one not in lagging], [one for one in missing if one in lagging]
+        if behind:
+            message += f"; still catching up on missed writes: {', '.join(self.names(sorted(behind)))}"
+        pause_ms = CATCH_UP_PAUSE_MS if behind and len(away) <= spare else 0
+        return Failure("unavailable", message, self.names(sorted(away)), pause_ms)
+
+    def no_majority(self, message: str, replicas: Sequence[int]) -> Failure:
+        """Return a failure that names the unreachable `replicas`. If they are a minority, others are catching up."""
+        away = [one for one in replicas if not self.usable(one)]
+        pause_ms = CATCH_UP_PAUSE_MS if 2 * len(away) < len(replicas) else 0
+        return Failure("unavailable", message, self.names(sorted(away)), pause_ms)
 
     def on_probe(self, member: int, message: Probe, age_ms: float) -> None:
         self.send(member, ProbeReply(message.id))

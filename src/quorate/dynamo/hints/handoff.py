@@ -11,6 +11,7 @@ and it gets the writes later through anti-entropy.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import is_storage_key
@@ -64,6 +65,8 @@ class Handoff:
         """Replica → the stored key of the hint at which its last pass failed."""
         self._detour_ms: dict[int, float] = {}
         """Unreachable replica → when its hints are next redirected, on the monotonic clock."""
+        self.on_served: Callable[[int], None] = lambda replica: None
+        """Called when a replica leaves `owes`. It abstains from reads until it learns that."""
 
     def start(self) -> None:
         """Look for hints to deliver every `PASS_INTERVAL_MS`."""
@@ -249,8 +252,9 @@ class Handoff:
     def _finish(self, delivery: Delivery) -> None:
         replica, offered_all = delivery.replica, not (delivery.failed or delivery.redirected)
         del self._deliveries[replica]
-        if offered_all:
+        if offered_all and replica not in self._served:
             self._served.add(replica)
+            self.on_served(replica)
         if delivery.delivered:
             more = "; more will follow" if delivery.failed else ""
             log.info("delivered %d hints to %s%s", delivery.delivered, self._peers.names([replica])[0], more)

@@ -72,7 +72,9 @@ class Coordinator:
         self.get(Get(self.view.bucket(request.bucket), request, reply))
 
     def _coordinate_get(self, get: Get) -> None:
-        self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms).start(get.reply)
+        operation = self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms)
+        operation.may_wait = not get.is_forwarded
+        operation.start(get.reply)
 
     def _forward_get(self, get: Get) -> None:
         if get.is_forwarded:

@@ -8,6 +8,7 @@ arrived never ends as "not done". If no replica takes the request, this node ser
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, ClassVar
 
 from msgspec.structs import replace
@@ -93,6 +94,10 @@ class ForwardOperation:
             self._next_target()
         elif self.may_have_arrived and self.is_put:
             self._give_up()  # An earlier target may have stored the put, so report "unknown" and not this refusal.
+        elif not self.is_put and failure.may_pass_within(self._remaining_ms()):
+            self._close()
+            request = self._request_to_restart(int(self._remaining_ms()) - failure.retry_after_ms)
+            self.parts.ports.scheduler.call_later(failure.retry_after_ms, partial(self.restart, request, self.reply))
         else:
             self._finish(failure)
 

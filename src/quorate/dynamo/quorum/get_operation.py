@@ -10,6 +10,7 @@ Fallbacks replace unreachable replicas, because they may hold hints. But only re
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import ClassVar, Final
 
 import msgspec
@@ -74,6 +75,8 @@ class GetOperation(GetTally):
         self.outcomes = RequestOutcomes(parts, read=True) if outcomes is None else outcomes
         self.id = 0
         self.answered = False
+        self.may_wait = False
+        """True if the get may begin again when replicas are catching up. Only the client's node does that."""
         self.is_far = False
         """True if the replicas are in another region. They then send whole records, and are not repaired."""
         self.fetching: list[int] = []
@@ -154,6 +157,7 @@ class GetOperation(GetTally):
         if not self.parts.bootstrap.may_lack_writes(self.key):
             return self.on_answer(own, digest, body)
         if self.bucket.strict or self._is_held_back():
+            self.incomplete.append(own)
             return self.on_failed(own)
         return self.on_incomplete(own, digest, body)
 
@@ -191,6 +195,8 @@ class GetOperation(GetTally):
             return
         elif status == _NOT_READY:
             self.parts.peers.detector.on_not_ready(member, self.parts.ports.clock.monotonic_ms())
+            if self.bucket.strict:
+                self.incomplete.append(member)
             verdict = self.on_failed(member) if self.bucket.strict else self.on_incomplete(member, message.digest, body)
         else:
             verdict = self.on_failed(member)
@@ -361,13 +367,21 @@ class GetOperation(GetTally):
         if self.id:
             parts.peers.requests.close(self.id)
         answered = [member for member in self.answers if member not in self.incomplete]
-        blameless = answered + self.awaited if self._remaining_ms() > 0 else answered
-        missing = [member for member in self.placement.read_replicas if member not in blameless]
+        left_ms, replicas = int(self._remaining_ms()), self.placement.read_replicas
+        pending = self.awaited + self.unasked if left_ms > 0 else self.unasked
+        blameless = answered + [one for one in pending if parts.peers.usable(one) and one not in self.incomplete]
+        missing = [member for member in replicas if member not in blameless]
         message = f"{len(answered)} of {self.needed} replicas answered the read"
         if len(answered) >= self.needed:
             message = "the replicas hold different versions, and none could send its own in time"
         self._note_latency()
-        self.reply(parts.load.get_failed(parts.peers.failure("unavailable", message, missing)))
+        failure = parts.peers.shortage(message, missing, self.incomplete, len(replicas) - self.needed_for_absence)
+        if self.may_wait and failure.may_pass_within(left_ms):
+            _, bucket, key = split_storage_key(self.key)
+            request = GetRequest(bucket, key, self.needed, left_ms - failure.retry_after_ms)
+            parts.ports.scheduler.call_later(failure.retry_after_ms, partial(self.restart, request, self.reply))
+        else:
+            self.reply(parts.load.get_failed(failure))
 
     def _shed(self) -> None:
         self.large_bytes = 0

@@ -336,8 +336,12 @@ class PutOperation(PutTally):
 
     def _restart(self) -> None:
         """Send the same record to the replicas of the new ring. Acknowledgements under the old ring do not count."""
+        if not self.decided:
+            self._send_again()
+
+    def _send_again(self) -> None:
         parts, left_ms = self.parts, self._left_ms()
-        if self.decided or not self.sent or not self.body or left_ms <= 0:
+        if not self.sent or not self.body or left_ms <= 0:
             return
         self.on_deadline()  # Mark this attempt as decided, so that late replies cannot answer the client.
         self.awaited.clear()

@@ -9,7 +9,8 @@ its partitions in the same way, before reads switch to it (`node.membership.plan
 After a power failure, a store may lack its last writes, unless all buckets have `durability=fsync`. Its partitions are
 *suspect*: they bootstrap too, but do not wait for replicas that are down (unlike `node.consensus.votes`).
 
-A replica that was unreachable also answers `NOT_READY` while a reachable peer still has hints for it.
+A replica that was unreachable also answers `NOT_READY` while a reachable peer still has hints for it. The peer
+reports when it has delivered them. Requests that lack replicas until then are repeated (`Failure.may_pass_within`).
 
 A *scheme* `n` is a group of buckets that have the same replicas. Usually `n` is their N (`dynamo.ring.schemes`).
 

@@ -43,6 +43,7 @@ class BatchedGet(Batched):
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
         job = self.job
         get = ExtendedGet(batch.node, job.bucket, job.placement, job.key, _R, job.timeout_ms, outcomes)
+        get.may_wait = not job.is_forwarded
         get.take_over(batch.version, batch.member, self.digest, self.body, self.reply)
         return get.id
 

@@ -41,11 +41,15 @@ def uncovered(
     """
     bucket = node.view.bucket(name)
     listed = {member: set(answer.partitions) for member, answer in answers.items()}
+    found = None
     for partition in wanted:
         replicas = bucket.placements[partition].read_replicas
         missing = [member for member in replicas if partition not in listed.get(member, ())]
         if missing and (needs_all or len(replicas) - len(missing) < bucket.r):
             if any(member in answers and answers[member].building for member in missing):
                 return Failure("unavailable", building)
-            return node.peers.failure("unavailable", f"too few replicas of partition {partition} answer", missing)
-    return None
+            spare = 0 if needs_all else max(0, len(replicas) - bucket.r)
+            found = node.peers.shortage(f"too few replicas of partition {partition} answer", missing, answers, spare)
+            if not found.retry_after_ms:
+                return found
+    return found

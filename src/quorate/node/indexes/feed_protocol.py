@@ -49,13 +49,18 @@ class FeedEntry(msgspec.Struct, frozen=True, array_like=True):
     expired: bool
 
 
-class Cursor(msgspec.Struct, frozen=True, array_like=True):
+Positions = Annotated[dict[Number, Position], msgspec.Meta(max_length=2 * MEMBERS_MAX)]
+
+
+class Cursor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     feed: Hash
     bucket_epoch: Count
     complete_ms: Count
     """The Unix time up to which the reader has received all changes, or at which it began to read."""
-    positions: Annotated[dict[Number, Position], msgspec.Meta(max_length=2 * MEMBERS_MAX)]
+    positions: Positions
     """The position in each member's list. A member that is missing here is read from the beginning."""
+    ahead: Positions = {}
+    """How far incomplete pages have read. They may skip keys, so the next complete page resumes at `positions`."""
 
 
 class FeedRequest(msgspec.Struct, frozen=True):
@@ -64,6 +69,8 @@ class FeedRequest(msgspec.Struct, frozen=True):
     limit: int
     """The most entries that each member returns. With 0, members return only the end of their lists."""
     timeout_ms: int = 0
+    partial: bool = False
+    """True to accept lists that cover too few replicas of some partition."""
 
 
 class FeedList(NamedTuple):
@@ -73,6 +80,8 @@ class FeedList(NamedTuple):
     end: Position
     """The position from which to read next."""
     more: bool
+    incomplete: bool = False
+    """True if all lists together cover too few replicas of some partition."""
 
 
 def encode_cursor(cursor: Cursor) -> str:

@@ -63,11 +63,12 @@ class Feeds:
             return Failure("caller", f"{text}. {START_AGAIN}")
         answers = await Wait[Answers](lambda resume: self._ask(request, resume))
         failure = uncovered(self._node, request.bucket, range(self._view.ring.partitions), answers, BUILDING)
-        return failure or {
-            member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries))
+        lists = {
+            member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries), failure is not None)
             for member, answer in sorted(answers.items())
             if answer.status == Status.OK
         }
+        return lists if failure is None or (request.partial and lists) else failure
 
     def _ask(self, request: FeedRequest, done: Callable[[Answers], None]) -> None:
         peers, own, cursor = self._peers, self._ports.number, request.cursor

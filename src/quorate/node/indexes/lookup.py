@@ -68,13 +68,14 @@ class Lookup:
             answers = {member: one for member, one in answers.items() if member in (request.members or answers)}
             wanted, needs_all = self._partitions(request), request.slot is not None
             failure = uncovered(self._node, request.bucket, wanted, answers, BUILDING, needs_all)
-            if failure is None and version == self._view.version:
+            if (failure is None or request.partial) and version == self._view.version:
                 lists = [(answer.entries, answer.upto) for answer in answers.values()]
                 members = [member for member, answer in answers.items() if answer.partitions]
-                return replace(merged(lists, request.span, request.limit), members=members)
+                return replace(merged(lists, request.span, request.limit), members=members, incomplete=bool(failure))
             is_stale = any(answer.status == Status.STALE_RING for answer in answers.values())
             if failure is not None and version == self._view.version and not is_stale:
-                return failure
+                # Members that catch up cannot join a page that has begun, so waiting for them is useless.
+                return replace(failure, retry_after_ms=0) if request.members else failure
             await pause(self._ports, RING_DELAY_MS)
         return Failure("unavailable", "the ring kept changing during the query")
 
@@ -91,7 +92,7 @@ class Lookup:
         for partition in wanted:
             replicas = bucket.placements[partition].read_replicas
             usable = [member for member in replicas if member not in unusable] if unusable else replicas
-            for member in usable if len(usable) >= bucket.r else replicas:
+            for member in usable if len(usable) >= bucket.r or request.partial else replicas:
                 asked.setdefault(member, []).append(partition)
         stored = view.bucket_epochs.live(request.bucket)
 

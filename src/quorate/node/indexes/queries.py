@@ -51,6 +51,8 @@ class EntriesRequest(msgspec.Struct, frozen=True):
     time."""
     members: Sequence[int] = ()
     """The members that have answered all earlier requests for this page. Only their answers count. Empty means all."""
+    partial: bool = False
+    """True to accept a page for which too few replicas have answered."""
 
 
 class EntriesPage(msgspec.Struct, frozen=True):
@@ -60,6 +62,7 @@ class EntriesPage(msgspec.Struct, frozen=True):
     """The part of the range that has not been listed, or None if this was the last page."""
     members: Sequence[int] = ()
     """The members whose lists were merged."""
+    incomplete: bool = False
 
 
 def merged(lists: Sequence[tuple[Sequence[Entry], bytes]], span: IndexRange, limit: int) -> EntriesPage:

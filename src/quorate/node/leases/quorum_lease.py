@@ -71,7 +71,7 @@ def no_majority_to_take(
 ) -> Failure:
     """The error for a take, or a counter's GETSET (`is_reset`), that cannot reach a majority of `replicas`."""
     text = f"this command needs a majority of the key's replicas{where}, or {_NOT_RESET if is_reset else _NOT_TAKEN}"
-    return node.peers.failure("unavailable", text, [one for one in replicas if not node.peers.usable(one)])
+    return node.peers.no_majority(text, replicas)
 
 
 def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -> bool:

@@ -70,6 +70,7 @@ from quorate.storage.record_cache import Stored
 SETTLED_MS: Final = 500
 """A delete of this age has normally reached all replicas."""
 _LEAVING_OUT_LEVEL: Final = 10
+_PASSING: Final = (Status.NOT_READY, Status.STALE_RING)
 
 KeysReply = Callable[[KeysPage | Failure], None]
 Place = tuple[int, bytes]
@@ -130,6 +131,8 @@ class Listing:
         self._asked: dict[int, list[int]] = {}
         self._silent: dict[int, bool] = {}
         """The members that have failed to answer. They are not asked again for this page."""
+        self._lagging: list[int] = []
+        """Those of `_silent` that are up, but are still catching up or have a newer ring than this node."""
         self._leaves_out = node.view.level >= _LEAVING_OUT_LEVEL and not request.deleted
         self._differed_at: bytes | None = None
         """The last key that all replicas had reached when they last left out different records."""
@@ -187,16 +190,15 @@ class Listing:
 
     def _next_window(self) -> None:
         """Ask R replicas of each of the next partitions."""
-        node = self._node
         end = min(self._partition + SCAN_PARTITIONS_MAX, self._last_partition + 1)
         positions: dict[int, list[ScanPosition]] = {}
         self._asked = {}
         for partition in range(self._partition, end):
-            chosen, missing = self._choose(partition)
-            if missing:
+            chosen = self._choose(partition)
+            if isinstance(chosen, Failure):
                 if self._asked:
                     break  # The partitions before this one can be listed, so the page may end here.
-                self._stop(node.peers.failure("unavailable", f"partition {partition} cannot be listed", missing))
+                self._stop(chosen)
                 return
             self._asked[partition] = chosen
             position = self._position(partition)
@@ -204,11 +206,8 @@ class Listing:
                 positions.setdefault(member, []).append(position)
         self._ask(positions)
 
-    def _choose(self, partition: int) -> tuple[list[int], list[int]]:
-        """Choose R replicas of the partition for each bucket that is being listed.
-
-        Returns (the chosen members, []), or ([], the unavailable members) if too few are available.
-        """
+    def _choose(self, partition: int) -> list[int] | Failure:
+        """Choose R replicas of the partition for each bucket that is being listed."""
         node = self._node
         asked: dict[int, bool] = {}
         for bucket in node.view.listed(self._request.bucket, self._request.among):
@@ -221,9 +220,11 @@ class Listing:
             missing = [number for number in placement.read_replicas if number not in chosen]
             # A cluster with fewer than r replicas can still list the partition, if all of them are available.
             if len(chosen) < bucket.r and missing:
-                return [], missing
+                lagging = self._lagging if readable else [*self._lagging, node.ports.number]
+                spare = max(0, len(placement.read_replicas) - bucket.r)
+                return node.peers.shortage(f"partition {partition} cannot be listed", missing, lagging, spare)
             asked.update(dict.fromkeys(chosen[: bucket.r], True))
-        return list(asked), []
+        return list(asked)
 
     def _position(self, partition: int) -> ScanPosition:
         """The part of a partition that has not been listed yet."""
@@ -246,7 +247,7 @@ class Listing:
         # Leave half of the time for asking others, in case these members do not answer.
         remaining_ms = int(min(self._deadline_ms - node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
         if remaining_ms <= 0:
-            self._stop(node.peers.failure("unavailable", "the keys could not be listed in time", list(self._silent)))
+            self._stop(node.peers.shortage("the keys could not be listed in time", [*self._silent], self._lagging, 0))
             return
         gather = GatherOperation(node.peers, remaining_ms, self._merge)
         questions: dict[int, PeerMessage] = {}
@@ -314,6 +315,7 @@ class Listing:
         if silent:
             # Retry without these members. Each retry has fewer to ask, so the retries end.
             self._silent.update(dict.fromkeys(silent, True))
+            self._lagging += [member for member, answer in answers.items() if answer.status in _PASSING]
             self._next_window()
             return
         listed: dict[int, dict[int, ScannedPartition]] = {}

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import ClassVar, Final
 
 from quorate.base.failure import Failure
+from quorate.base.limits import CATCH_UP_PAUSE_MS
 from quorate.dynamo.quorum.messages import (
     FLAG_CHANGES_ELEMENTS,
     FLAG_KEEPS_ELEMENTS,
@@ -53,7 +54,7 @@ def are_out_of_reach(node: NodeContext, witnesses: Witnesses | None, placement: 
 
 def lacks_replica(node: NodeContext, placement: Placement) -> Failure:
     """The failure for a put that removes data, if too few of the key's replicas can be reached."""
-    return node.load.put_failed(node.peers.failure("unavailable", NEEDS_REPLICA, list(placement.other_read_replicas)))
+    return node.load.put_failed(node.peers.no_majority(NEEDS_REPLICA, placement.read_replicas))
 
 
 def element_coordinator(node: NodeContext, placement: Placement) -> int:
@@ -83,6 +84,10 @@ class ExtendedPut(PutOperation):
         self.conflicts: list[Conflict] = []
         self.uncertain_copies = 0
         """How many nodes acknowledged the put while bootstrapping. They may lack versions that it has to replace."""
+        self._uncertain_peers = 0
+        """The part of `uncertain_copies` that other nodes have reported in this attempt."""
+        self._is_paused = False
+        """True while the put waits for replicas to catch up. It is then sent again, and they report what they got."""
         self.witnesses: Witnesses | None = None
         self.element_coordinator = 0
         """If the put replaces a collection, the replica that coordinates that collection's writes. The reply waits for
@@ -126,6 +131,7 @@ class ExtendedPut(PutOperation):
             if isinstance(message, Conflict):
                 self.conflicts.append(message)
             self.uncertain_copies += status == _UNCERTAIN
+            self._uncertain_peers += status == _UNCERTAIN
             status = _OK
         super()._on_status(member, status, message)
 
@@ -145,6 +151,8 @@ class ExtendedPut(PutOperation):
             self.on_silent(self.element_coordinator)
 
     def _on_quorum(self, is_deadline: bool) -> None:
+        if self._is_paused and not is_deadline:
+            return
         lacks_witnesses = self.witnesses is not None and not self.witnesses.suffice()
         self.waits = (lacks_witnesses or self.uncertain_copies > 0) and self._awaits_replica(lacks_witnesses)
         if self.element_coordinator and self.element_coordinator in self.awaited:
@@ -160,8 +168,14 @@ class ExtendedPut(PutOperation):
             self._begin_second_round(body, left_ms)
             return
         self.waits = self._regions_awaited > 0 and not self._regions_missed and not is_deadline
-        if not self.waits:
-            self._answer(self.result if not is_unknown and self._is_complete() else self._unknown(), self.awaited)
+        if self.waits:
+            return
+        is_done = not is_unknown and self._is_complete()
+        if not is_done and self._uncertain_peers and self.sent and self._left_ms() > 3 * CATCH_UP_PAUSE_MS:
+            self.waits = self._is_paused = True
+            self.node.ports.scheduler.call_later(CATCH_UP_PAUSE_MS, self._send_again)
+        else:
+            self._answer(self.result if is_done else self._unknown(), self.awaited)
 
     def _may_repeat(self) -> bool:
         """True if a second round may follow."""
@@ -201,9 +215,12 @@ class ExtendedPut(PutOperation):
     def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
         record.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS | FLAG_CHANGES_ELEMENTS)
         successor = self._same_kind(record, plan, w, timeout_ms)
-        successor.uncertain_copies, successor.conflicts = self.uncertain_copies, self.conflicts
+        # After a pause, peers report anew. This node does not look at its record again, so its own doubt stays.
+        successor.uncertain_copies = self.uncertain_copies - (self._uncertain_peers if self._is_paused else 0)
+        successor.conflicts = self.conflicts
         if self.witnesses is not None:
             successor.witnesses = Witnesses(self.node, record.placement, self.key, self.witnesses.needed)
+            successor.witnesses.is_complete &= not (self._is_paused and successor.uncertain_copies)
         return successor
 
     def _same_kind(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> ExtendedPut:

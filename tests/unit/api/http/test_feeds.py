@@ -19,7 +19,7 @@ def fail_polls(monkeypatch: pytest.MonkeyPatch, http: Session, *failing: bool) -
     """Each poll takes ten seconds, and those after `failing` all fail. Returns a list that gets their cursors."""
     cursors: list[str] = []
 
-    async def changes(session: Any, node: Any, bucket: bytes, cursor: str, limit: int) -> feeds.ChangesPage:
+    async def changes(session: Any, node: Any, bucket: bytes, cursor: str, *options: Any) -> feeds.ChangesPage:
         cursors.append(cursor)
         http.clock.monotonic += 10_000
         if len(cursors) > len(failing) or failing[len(cursors) - 1]:

@@ -139,7 +139,7 @@ def test_what_it_lacks_is_no_answer(coordinator: int) -> None:
     assert cluster.values(coordinator, KEYS[0], r=3) == [b"v-" + KEYS[0]], "a value is found with its help"
     assert cluster.values(coordinator, b"none", r=2) == []
     failure = cluster.get(coordinator, b"none", r=3)
-    assert isinstance(failure, Failure) and failure.kind == "unavailable" and failure.missing == ["n3"]
+    assert isinstance(failure, Failure) and failure.kind == "unavailable" and failure.message.endswith(": n3")
     until_filled(cluster, 3)
     assert cluster.values(coordinator, b"none", r=3) == []
 
@@ -151,7 +151,7 @@ def test_in_a_strict_bucket_its_record_counts_for_nothing(coordinator: int) -> N
     come_back_empty(cluster, 3)
     assert cluster.values(coordinator, KEYS[0], r=2) == [b"v-" + KEYS[0]]
     failure = cluster.get(coordinator, KEYS[0], r=3)
-    assert isinstance(failure, Failure) and failure.kind == "unavailable" and failure.missing == ["n3"]
+    assert isinstance(failure, Failure) and failure.kind == "unavailable" and failure.message.endswith(": n3")
     until_filled(cluster, 3)
     assert cluster.values(coordinator, KEYS[0], r=3) == [b"v-" + KEYS[0]]
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.quorum.requests import GetRequest, PutResult
 from quorate.dynamo.repair.bootstrap import PATIENCE_MS
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, noted, stocked, trees_equal, until_filled
@@ -156,7 +157,7 @@ def test_what_a_machine_may_have_lost_with_its_power_is_not_called_absent() -> N
     for _ in range(100):
         cluster.world.run(20)
         for number in (1, 3):
-            assert isinstance(cluster.get(number, b"k", r=2), Failure)
+            assert isinstance(cluster.call(partial(cluster.nodes[number].get, GetRequest(b"b", b"k", 2, 100))), Failure)
     cluster.heal()
     until_filled(cluster, 1)
     assert not noted(cluster, 1)

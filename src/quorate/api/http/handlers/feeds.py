@@ -57,6 +57,8 @@ class ChangesDocument(msgspec.Struct, frozen=True):
     cursor: str
     more: bool
     """False if the reader has caught up."""
+    incomplete: bool = False
+    """True if too few replicas have answered a `partial` read. The missing changes follow when they return."""
 
 
 async def turn_on(call: Call) -> web.StreamResponse:
@@ -75,13 +77,15 @@ async def get_changes(call: Call) -> web.StreamResponse:
         first = await _poll(call, after, inf if resumed else -inf)
         return await _stream(call, first or feeds.ChangesPage([], after, False))
     page = await _page(call, after)
-    document = ChangesDocument(list(map(_document, page.changes)), page.cursor, page.more)
+    document = ChangesDocument(list(map(_document, page.changes)), page.cursor, page.more, page.incomplete)
     return await send(call, 200, json_headers(), msgspec.json.encode(document))
 
 
 async def _page(call: Call, after: str) -> feeds.ChangesPage:
-    limit = call.options.get("limit", 100)
-    return await call.perform(lambda session: feeds.changes(session, call.store, call.path["bucket"], after, limit))
+    bucket, limit, is_partial = call.path["bucket"], call.options.get("limit", 100), call.options.get("partial", False)
+    return await call.perform(
+        lambda session: feeds.changes(session, call.store, bucket, after, limit, True, is_partial)
+    )
 
 
 async def _poll(call: Call, after: str, until_ms: float) -> feeds.ChangesPage | None:
@@ -114,7 +118,7 @@ async def _stream(call: Call, page: feeds.ChangesPage) -> web.StreamResponse:
                 # An idle stream sends only its cursor, which keeps the connection open.
                 if new or clock.monotonic_ms() - sent_ms >= WAIT_MS_MAX:
                     sent_ms = clock.monotonic_ms()
-                    await _write(call, response, _events(new, page.cursor))
+                    await _write(call, response, _events(new, page))
                 await _wait(call, page)
                 call.check_again()
                 polled = await _poll(call, page.cursor, polled_ms + FAILING_MS_MAX)
@@ -139,11 +143,12 @@ async def _wait(call: Call, page: feeds.ChangesPage) -> None:
             return
 
 
-def _events(changes: list[feeds.KeyChange], after: str) -> bytes:
+def _events(changes: list[feeds.KeyChange], page: feeds.ChangesPage) -> bytes:
     """Encode a page as events. The cursor comes last, so a client that loses part of a page gets the whole page
     again."""
     events = [b"data: %b\n\n" % msgspec.json.encode(_document(change)) for change in changes]
-    return b"".join(events) + b"event: cursor\nid: %b\ndata: %b\n\n" % (after.encode(), after.encode())
+    events += [b"event: incomplete\ndata: true\n\n"] * page.incomplete
+    return b"".join(events) + b"event: cursor\nid: %b\ndata: %b\n\n" % ((page.cursor.encode(),) * 2)
 
 
 async def _write(call: Call, response: web.StreamResponse, body: bytes) -> None:

@@ -40,6 +40,8 @@ class QueryDocument(msgspec.Struct, frozen=True):
     entries: list[RangeEntry]
     cursor: str | None
     """The cursor of the next page, or null on the last one. A page can be short or empty and still have a cursor."""
+    incomplete: bool = False
+    """True if too few replicas have answered a `partial` query. Keys may be missing or outdated."""
 
 
 async def list_indexes(call: Call) -> web.StreamResponse:
@@ -71,7 +73,8 @@ async def query_index(call: Call) -> web.StreamResponse:
         options.get("limit", 100),
         options.get("cursor", ""),
         options.get("values", False),
+        options.get("partial", False),
     )
     page = await call.perform(partial(indexes.query, node=call.store, request=request))
-    entries = entries_of(page, request.values)
-    return await send(call, 200, json_headers(), msgspec.json.encode(QueryDocument(entries, page.cursor or None)))
+    document = QueryDocument(entries_of(page, request.values), page.cursor or None, page.incomplete)
+    return await send(call, 200, json_headers(), msgspec.json.encode(document))

@@ -3,10 +3,11 @@
 KV.INDEX CREATE bucket name field [TEXT|NUMBER] | DROP bucket name | LIST bucket
 KV.FEED ON|OFF bucket
     -> the bucket's indexes, as JSON
-KV.QUERY bucket index [EQ value | [FROM value] [TO value]] [LIMIT n] [REV] [VALUES] [CURSOR c] [TIMEOUT ms]
+KV.QUERY bucket index [EQ value | [FROM value] [TO value]] [LIMIT n] [REV] [VALUES] [CURSOR c] [PARTIAL] [TIMEOUT ms]
     -> [cursor, [key ...]], with VALUES [cursor, [[key, what KV.GET replies] ...]]
-KV.CHANGES bucket [CURSOR c] [LIMIT n] [WAIT ms] [TIMEOUT ms]
+KV.CHANGES bucket [CURSOR c] [LIMIT n] [WAIT ms] [PARTIAL] [TIMEOUT ms]
     -> [cursor, [[key, event, what KV.GET replies] ...], 1 if more changes are waiting]
+With PARTIAL, the reply ends with one more element: 1 if too few replicas have answered.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ _QUERY_OPTIONS: Final[dict[bytes, Convert]] = {
     b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
     b"REV": flag,
     b"VALUES": flag,
+    b"PARTIAL": flag,
     b"CURSOR": cursor,
     b"TIMEOUT": time_limit,
 }
@@ -92,28 +94,31 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
         options.get(b"LIMIT", 100),
         options.get(b"CURSOR", ""),
         b"VALUES" in options,
+        b"PARTIAL" in options,
     )
     server, timeout_ms = connection.server, connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))
     session = Session(server.database, connection.account, Options(timeout_ms=timeout_ms))
     pending = connection.pending_reply()
 
     def on_page(page: KeysPage) -> None:
-        pending.fill(_encoded(page, request.values))
+        pending.fill(_encoded(page, request.values, request.partial))
 
     session.run(indexes.query(session, server.store, request), pending.unless_failed(on_page))
 
 
-def _encoded(page: KeysPage, values: bool) -> bytes:
+def _encoded(page: KeysPage, values: bool, is_partial: bool) -> bytes:
     entries = list(map(replies.bulk, page.keys))
     if values:
         entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(got, page.results), strict=True)]
-    return b"*2\r\n%b*%d\r\n%b" % (replies.bulk(page.cursor.encode()), len(entries), b"".join(entries))
+    mark = [b":%d\r\n" % page.incomplete] * is_partial
+    return replies.array([replies.bulk(page.cursor.encode()), replies.array(entries), *mark])
 
 
 _CHANGES_OPTIONS: Final[dict[bytes, Convert]] = {
     b"CURSOR": cursor,
     b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
     b"WAIT": integer_option("WAIT", 0, WAIT_MS_MAX),
+    b"PARTIAL": flag,
     b"TIMEOUT": time_limit,
 }
 
@@ -130,20 +135,21 @@ def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
     server, timeout_ms = connection.server, connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))
     bucket, limit, wait_ms = arguments[1], options.get(b"LIMIT", 100), options.get(b"WAIT", 0)
     session = Session(server.database, connection.account, Options(timeout_ms=timeout_ms))
-    pending = connection.pending_reply()
+    pending, is_partial = connection.pending_reply(), b"PARTIAL" in options
 
     async def read() -> feeds.ChangesPage:
-        page = await feeds.changes(session, server.store, bucket, options.get(b"CURSOR", ""), limit)
+        page = await feeds.changes(session, server.store, bucket, options.get(b"CURSOR", ""), limit, True, is_partial)
         if page.changes or not wait_ms or not await feeds.wait(session, server.store, bucket, page, wait_ms):
             return page
         # A new session has the user's current rights, and a time limit that leaves out the wait.
         renewed = Session(server.database, connection.account, Options(timeout_ms=timeout_ms))
-        return await feeds.changes(renewed, server.store, bucket, page.cursor, limit)
+        return await feeds.changes(renewed, server.store, bucket, page.cursor, limit, True, is_partial)
 
     def on_page(page: feeds.ChangesPage) -> None:
         rows = [[replies.bulk(key), replies.bulk(event.encode()), got(result)] for key, event, result in page.changes]
         changes = replies.array([replies.array(row) for row in rows])
-        pending.fill(replies.array([replies.bulk(page.cursor.encode()), changes, b":%d\r\n" % page.more]))
+        mark = [b":%d\r\n" % page.incomplete] * is_partial
+        pending.fill(replies.array([replies.bulk(page.cursor.encode()), changes, b":%d\r\n" % page.more, *mark]))
 
     session.run(read(), pending.unless_failed(on_page))
 

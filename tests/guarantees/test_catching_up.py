@@ -1,0 +1,205 @@
+"""While nodes catch up after a failure, requests wait for them, and errors blame no node that is up."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.quorum.requests import GetRequest, GetResult
+from quorate.dynamo.repair.bootstrap import OWING_INTERVAL_MS
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.net.messages import PeerMessage
+from tests.unit.cluster_client import call
+from tests.unit.indexed_bucket import KEYS, create, fill, put
+from tests.unit.membership_cluster import MembershipCluster
+
+AWAY = 5
+
+
+class Returning(MembershipCluster):
+    """Five nodes. The last one returns with hints for all others, which arrive only after `late_ms`."""
+
+    def __init__(self, **properties: Any) -> None:
+        self.late_ms = 0
+        super().__init__(5, defaults=BucketProperties(**properties))
+        self.world.run(3_000)
+        create(self)
+        call(self, "KV.FEED", "ON", "b")
+        call(self, "KV.BUCKET", "hinted", "strict=false")
+        self.world.run(500)
+        self.key = next(key for key in KEYS if AWAY not in self.preference_list(key.encode())[0])
+        self.replicas, self.others = self.preference_list(self.key.encode())
+
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
+        if sender == AWAY and self.late_ms and isinstance(message, Write):
+            self.ports[sender].call_later(self.late_ms, partial(super().transmit, sender, target, message))
+        else:
+            super().transmit(sender, target, message)
+
+    def leave(self) -> None:
+        self.isolate(AWAY)
+        self.world.run(1_000)
+        for key in KEYS[:8]:
+            assert isinstance(call(self, "KV.PUT", f"hinted:{key}", "v", "W", 1, node=AWAY), bytes)
+
+    def come_back_slowly(self, late_ms: int) -> None:
+        self.late_ms = late_ms
+        self.heal()
+        self.run_until(lambda: self.catching_up() == [1, 2, 3, 4], "all await hints", 1_000, step_ms=1)
+
+    def catching_up(self) -> list[int]:
+        return [number for number in range(1, AWAY) if self.nodes[number].bootstrap.may_lack_keys(0, 3)]
+
+
+def test_nodes_answer_again_as_soon_as_their_hints_are_delivered() -> None:
+    cluster = Returning()
+    cluster.leave()
+    cluster.come_back_slowly(20)
+    cluster.world.run(OWING_INTERVAL_MS / 5)
+    assert cluster.catching_up() == []
+
+
+@pytest.mark.sample(4)
+@pytest.mark.parametrize("strict", [False, True], ids=["sloppy", "strict"])
+@pytest.mark.parametrize("at_replica", [False, True], ids=["forwarded", "at a replica"])
+@pytest.mark.parametrize(
+    ("before", "line", "reply"),
+    [
+        ("", "GET @", None),
+        ("", "MGET @ @", [None, None]),
+        ("", "EXPIRE @ 5", 0),
+        ("", "HDEL @ f", 0),
+        ("", "APPEND @ v", 1),
+        ("", "INCR @", 1),
+        ("INCR @", "INCR @", 2),
+        ("SET @ v", "SET @ w", b"OK"),
+        ("SET @ v", "DEL @", 1),
+        ("SET @ v", "EXPIRE @ 5", 1),
+        ("SET @ v", "GETDEL @", b"v"),
+        ("SADD @ m", "SPOP @", b"m"),
+        ("HSET @ f v", "HSET @ g v", 1),
+        ("HSET @ f v", "DEL @", 1),
+        ("", "SCAN 0 MATCH b:* COUNT 100", [b"0", []]),
+        ("", "KV.QUERY b n", [b"", []]),
+    ],
+)
+def test_a_request_waits_for_replicas_that_catch_up(strict, at_replica, before: str, line: str, reply: Any) -> None:
+    cluster = Returning(strict=strict)
+    node = (cluster.replicas if at_replica else [one for one in cluster.others if one != AWAY])[0]
+    if before:
+        call(cluster, *before.replace("@", f"b:{cluster.key}").split(), node=node)
+    cluster.leave()
+    cluster.come_back_slowly(400)
+    assert call(cluster, *line.replace("@", f"b:{cluster.key}").split(), node=node) == reply
+
+
+def test_batched_reads_and_feeds_wait_too() -> None:
+    cluster = Returning()
+    cluster.leave()
+    cluster.come_back_slowly(400)
+    results: list[Any] = []
+    for key in KEYS:
+        cluster.nodes[1].get(GetRequest(b"b", key.encode()), results.append)
+    assert call(cluster, "KV.CHANGES", "b")[1:] == [[], 0]
+    cluster.world.run(200)
+    assert [isinstance(result, GetResult) and not result.found for result in results] == [True] * len(KEYS)
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("command", [("GET",), ("KV.DEL",)], ids=lambda words: words[0])
+def test_a_request_that_has_waited_covers_the_write_that_was_on_its_way(command: tuple[str]) -> None:
+    cluster = Returning()
+    cluster.leave()
+    name = f"b:{cluster.key}"
+    assert isinstance(call(cluster, "KV.PUT", name, "hinted", "W", 1, node=AWAY), bytes)
+    cluster.come_back_slowly(400)
+    reply = call(cluster, *command, name, node=cluster.replicas[0])
+    assert isinstance(reply, bytes)
+    cluster.world.run(1_000)
+    assert call(cluster, "GET", name) == (reply if command == ("GET",) else None)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("line", ["GET @", "HDEL @ f", "SCAN 0 MATCH b:*", "KV.QUERY b n", "KV.CHANGES b"])
+def test_the_wait_ends_with_the_time_limit_and_blames_no_node_that_is_up(line: str) -> None:
+    cluster = Returning()
+    cluster.leave()
+    cluster.come_back_slowly(4_000)
+    began_ms = cluster.ports[1].monotonic_ms()
+    error = str(call(cluster, *line.replace("@", f"b:{cluster.key}").split()))
+    assert 700 < cluster.ports[1].monotonic_ms() - began_ms <= 1_010
+    assert error.startswith("UNAVAILABLE") and "catching up" in error and "no answer" not in error
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("line", ["GET @", "KV.QUERY b n"])
+def test_a_request_does_not_wait_for_replicas_that_are_down(line: str) -> None:
+    cluster = Returning()
+    up, *down = cluster.replicas
+    for number in down:
+        cluster.kill(number)
+    began_ms = cluster.ports[up].monotonic_ms()
+    error = str(call(cluster, *line.replace("@", f"b:{cluster.key}").split(), node=up))
+    assert cluster.ports[up].monotonic_ms() - began_ms < 50
+    assert error.endswith(f"(no answer from n{min(down)}, n{max(down)})")
+
+
+def _with_two_nodes_down(conflicts: str) -> tuple[Returning, int, list[str]]:
+    """A filled cluster, a node that is up, and the keys that the remaining replicas can serve."""
+    cluster = Returning(conflicts=conflicts, strict=conflicts == "none")
+    fill(cluster)
+    cluster.world.run(200)
+    up, *down = cluster.replicas
+    for number in down:
+        cluster.kill(number)
+    lost = [key for key in KEYS if set(down) <= set(cluster.preference_list(key.encode())[0])]
+    return cluster, up, [key for key in KEYS if conflicts != "none" or key not in lost]
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_a_partial_query_offers_what_the_reachable_replicas_have(conflicts: str) -> None:
+    cluster, node, readable = _with_two_nodes_down(conflicts)
+    assert str(call(cluster, "KV.QUERY", "b", "n", node=node)).startswith("UNAVAILABLE")
+    cursor, found = "", []
+    while cursor or not found:
+        following, keys, incomplete = call(
+            cluster, "KV.QUERY", "b", "n", "PARTIAL", "LIMIT", 7, "CURSOR", cursor, node=node
+        )
+        assert incomplete == 1
+        cursor, found = following.decode(), found + [key.decode() for key in keys]
+    assert found == readable
+    cluster.come_back(*cluster.replicas[1:])
+    cluster.world.run(3_000)
+    assert call(cluster, "KV.QUERY", "b", "n", "PARTIAL") == [b"", [key.encode() for key in KEYS], 0]
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize("later", [("PARTIAL",), ()], ids=["stays partial", "becomes whole"])
+def test_a_partial_feed_goes_on_and_later_delivers_what_it_has_skipped(conflicts: str, later: tuple[str, ...]) -> None:
+    cluster, node, readable = _with_two_nodes_down(conflicts)
+    cursor = ""
+
+    def catch_up(*options: str) -> tuple[list[str], list[int]]:
+        nonlocal cursor
+        found: set[str] = set()
+        for _ in range(50):
+            reply = call(cluster, "KV.CHANGES", "b", "CURSOR", cursor, "LIMIT", 7, *options, node=node)
+            cursor, found = reply[0].decode(), found | {row[0].decode() for row in reply[1]}
+            if not reply[2]:
+                return sorted(found), reply[3:]
+        raise AssertionError("the feed does not end")
+
+    assert str(call(cluster, "KV.CHANGES", "b", node=node)).startswith("UNAVAILABLE")
+    assert catch_up("PARTIAL") == (readable, [1])
+    assert catch_up("PARTIAL") == ([], [1])
+    assert put(cluster, readable[0], 99, node=node) == b"OK"
+    assert catch_up("PARTIAL") == (readable[:1], [1])
+    cluster.come_back(cluster.replicas[1])
+    cluster.world.run(3_000)
+    assert catch_up(*later) == (KEYS, [0] * len(later))
+    assert catch_up(*later) == ([], [0] * len(later))
