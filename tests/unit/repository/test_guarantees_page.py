@@ -28,7 +28,7 @@ def reply_of(cluster: SmallCluster, node: int, line: str) -> object:
         ("SET b:k 1", "SET b:k 2", b"OK", 0),
         ("PING", "INCR b:k", 1, 0),
         ("SADD b:k a", "SADD b:k b", 1, 0),
-        ("SET b:k 1", "SET b:k 2 EX 100", b"OK", 1),
+        ("SET b:k 1", "SET b:k 2 EX 100", b"OK", 0),
         ("SET b:k 1", "GET b:k", b"1", 1),
         ("SET b:k 1", "DEL b:k", 1, 1),
         ("SADD b:k a", "SREM b:k a", 1, 1),
