@@ -398,13 +398,15 @@ def test_a_bucket_is_changed(page: Page, node: Cluster) -> None:
     page.fill("bucket-name", "sessions")
     page.click("bucket-load")
     page.fill("bucket-field-ttl", "3600")
+    page["bucket-field-placement"].send_keys("together")
     page.click("bucket-save")
     page.until(lambda: "Changed" in page.text("bucket-result"), "it is changed")
     page.until(lambda: "sessions" in page.text("bucket-list"), "the new row has moved the form")
     page["bucket-field-conflicts"].send_keys("lww")
     page.click("bucket-save")
     page.click("confirm-no")  # The change would drop siblings.
-    assert {b"ttl=3600", b"conflicts=siblings"} <= set(node.cli("bucket", "show", "sessions").stdout.split())
+    shown = set(node.cli("bucket", "show", "sessions").stdout.split())
+    assert {b"ttl=3600", b"conflicts=siblings", b"placement=together"} <= shown
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1920, "light")])

@@ -7,6 +7,7 @@ knows which records lie on which of them, for the checkers and for faults that m
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import cached_property
 
 from quorate.base.errors import StorageError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
@@ -142,8 +143,6 @@ class Cluster:
         founding_ring = make_ring(nodes, defaults.n, self.layout)
         metadata = ClusterMetadata(staged(founding_ring), table or table_with(defaults))
         self.level = max(level, FEATURE_LEVEL_MIN) if level else FEATURE_LEVEL_MAX
-        self.pins = self.level == FEATURE_LEVEL_MAX and streams.stream("placement").chance(0.25)
-        """True if the workload should use `placement=together`."""
         self.founding = to_value(metadata.at_level(self.level), 0)
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.gone_by_now = self._gone_by_now
@@ -162,6 +161,11 @@ class Cluster:
         )
         self.graves = self._make_graves(observer)
         self._make_hooks()
+
+    @cached_property
+    def pins(self) -> bool:
+        """True if the workload should use `placement=together`."""
+        return self.level == FEATURE_LEVEL_MAX and self.streams.stream("placement").chance(0.25)
 
     def placement_of(self, bucket: str) -> dict[str, str]:
         """The `placement` that a workload gives a bucket, or with "" the defaults. Empty for most seeds."""

@@ -39,7 +39,7 @@ _KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
 as awaited for twice as long."""
 _Id = tuple[int, int]
 """Identifies a watch: the watching member, and the number that this member gave the watch."""
-_Reply = Callable[[None], object]
+_Reply = Callable[[None], None]
 
 
 class Watches:
@@ -95,7 +95,10 @@ class Watches:
         return answer(self._node.peers, replica, lambda number: AwaitWaiters(number, key), limits.PUSH_WAIT_MS)
 
     def _on_ask(self, member: int, message: AwaitWaiters, age_ms: float) -> None:
-        self._watchers.when_served(message.key, lambda _: self._node.peers.send(member, WaitersServed(message.id)))
+        def reply(_: None) -> None:
+            self._node.peers.send(member, WaitersServed(message.id))
+
+        self._watchers.when_served(message.key, reply)
 
     def _locate(self, name: KeyName) -> tuple[bytes, int]:
         """Return a key's storage key, and the replica that keeps its watches; 0 if none is usable."""
