@@ -63,9 +63,8 @@ def listed(url: str) -> dict[str, bool]:
     return {one["id"]: one["complete"] for one in json.loads(run_cli("backup", "list", url, "--json").stdout)}
 
 
-def test_a_cluster_that_has_lost_every_disk_is_restored(s3: S3Server, make_cluster: MakeCluster) -> None:
-    url, cluster = f"s3://{BUCKET}/whole cluster", make_cluster(patient=True)
-    values = load(cluster, 1, 20)
+def add_user_index_and_table(cluster: Cluster) -> Callable[[Cluster], None]:
+    """Returns a function that asserts that a restored cluster has them."""
     password = cluster.document("user", "set", "shop", "--write", "people")["password"]
     cluster.output("put", "people", "ann", '{"city": "Rome"}', "--type", "application/json")
     cluster.output("index", "create", "people", "city")
@@ -76,6 +75,24 @@ def test_a_cluster_that_has_lost_every_disk_is_restored(s3: S3Server, make_clust
         AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
     )  # fmt: skip
     tables.put_item(TableName="orders", Item=item)
+
+    def check(fresh: Cluster) -> None:
+        assert json.loads(fresh.output("get", "people", "ann", "--user", "shop", "--password", password)) == {
+            "city": "Rome"
+        }
+        eventually(
+            "the index is built", lambda: fresh.cli("index", "query", "people", "city", "Rome").stdout == b"ann\n"
+        )
+        found = dynamodb(fresh).get_item(TableName="orders", Key={"id": item["id"]})
+        assert found["Item"] == item
+
+    return check
+
+
+def test_a_cluster_that_has_lost_every_disk_is_restored(s3: S3Server, make_cluster: MakeCluster) -> None:
+    url, cluster = f"s3://{BUCKET}/whole cluster", make_cluster(patient=True)
+    values = load(cluster, 1, 20)
+    check = add_user_index_and_table(cluster)
     first = cluster.document("backup", url)
     values |= load(cluster, 2, 1)
     second = cluster.document("backup", url, "--keep", "1")
@@ -88,12 +105,7 @@ def test_a_cluster_that_has_lost_every_disk_is_restored(s3: S3Server, make_clust
     fresh = make_cluster(1, patient=True)
     fresh.output("restore", url)
     assert holds(fresh, values)
-    assert json.loads(fresh.output("get", "people", "ann", "--user", "shop", "--password", password)) == {
-        "city": "Rome"
-    }
-    eventually("the index is built", lambda: fresh.cli("index", "query", "people", "city", "Rome").stdout == b"ann\n")
-    found = dynamodb(fresh).get_item(TableName="orders", Key={"id": item["id"]})
-    assert found["Item"] == item
+    check(fresh)
     assert b"another cluster" in fresh.output("backup", url, code=1)
 
 
@@ -111,7 +123,7 @@ def interrupted_backup(cluster: Cluster, url: str, fault: Callable[[], None]) ->
 @pytest.mark.slow
 def test_backups_continue_after_the_server_and_a_node_were_killed(s3: S3Server, make_cluster: MakeCluster) -> None:
     url, cluster = f"s3://{BUCKET}/killed", make_cluster(patient=True)
-    values = load(cluster, 1, 1)
+    values, check = load(cluster, 1, 1), add_user_index_and_table(cluster)
     first = cluster.document("backup", url)["id"]
     values |= load(cluster, 2, 40)
     code, lost = interrupted_backup(cluster, url, s3.kill)
@@ -129,6 +141,7 @@ def test_backups_continue_after_the_server_and_a_node_were_killed(s3: S3Server, 
     fresh = make_cluster(1, patient=True)
     fresh.output("restore", url)
     assert holds(fresh, values)
+    check(fresh)
 
 
 def test_exports_and_imports(

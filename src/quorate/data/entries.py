@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import estimate, registers_of
 from quorate.data import paged_reads
+from quorate.data.glob import compile_glob, literal_prefix, matches
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
@@ -37,6 +38,7 @@ from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, S
 from quorate.node.crdt.sorted_sets import SortedSet
 from quorate.node.pages.members import Members
 from quorate.node.requests import PutRequest
+from quorate.node.store import KeysRequest
 from quorate.storage.element_types import ElementValue
 
 _SEARCHED_ROWS_MAX: Final = 2_000
@@ -67,6 +69,15 @@ class View(NamedTuple):
     """Only rows whose name or value contains this text, in any case."""
     reverse: bool = False
     """Hashes and sets have no order, and ignore this."""
+
+
+async def keys(
+    session: Session, bucket: bytes, pattern: bytes, prefix: bytes, limit: int, cursor: str
+) -> tuple[list[Key], str]:
+    """Examine up to `limit` keys with this prefix. Returns those that match `pattern`, and the next page's cursor."""
+    page = await session.keys(KeysRequest(bucket, prefix or literal_prefix(pattern), limit, cursor))
+    glob = compile_glob(pattern)
+    return [(bucket, key) for key in page.keys if matches(glob, key)], page.cursor
 
 
 async def contents(session: Session, key: Key, found: GetResult, view: View) -> Contents:
@@ -114,7 +125,8 @@ def _by_position(members: Members, ranked: SortedSet | None, view: View, count: 
         begin = 0 if view.after is None else _index(view.after) + 1
         end = begin + count
     if ranked is None:
-        rows = [Row(b"%d" % at, one.value, b"%d" % at) for at, one in enumerate(members.slice(begin, end), begin)]
+        page = values(members.slice(begin, end))
+        rows = [Row(b"%d" % at, value, b"%d" % at) for at, (_, value) in enumerate(page, begin)]
     else:
         rows = [Row(name, score, b"%d" % at) for at, (score, name) in enumerate(ranked.by_rank(begin, end), begin)]
     return rows[::-1] if view.reverse else rows

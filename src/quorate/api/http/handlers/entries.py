@@ -24,7 +24,6 @@ from quorate.base.keyspace import canonical_name, split_name
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 from quorate.data import entries, listing
 from quorate.data.fan_out import for_each
-from quorate.data.glob import compile_glob, literal_prefix, matches
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
 from quorate.data.rights import Need
@@ -38,7 +37,6 @@ from quorate.dynamo.versions.record import Sibling
 from quorate.node.crdt.elements import HASH, SET, SORTED_SET
 from quorate.node.reports.key_summary import summary_of
 from quorate.node.requests import PutRequest
-from quorate.node.store import KeysRequest
 from quorate.node.versions.context_tokens import decode_context, encode_context
 
 PREVIEW_BYTES: Final = 200
@@ -171,13 +169,11 @@ class EditRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 async def list_entries(call: Call) -> web.StreamResponse:
-    option, bucket = call.options.get, call.path["bucket"]
-    pattern = option("match", b"*")
-    glob, begin = compile_glob(pattern), option("prefix") or literal_prefix(pattern)
+    option = call.options.get
+    wanted = option("prefix", b""), option("limit", ROWS_DEFAULT), option("cursor", "")
 
     async def read(session: Session) -> EntriesDocument:
-        page = await session.keys(KeysRequest(bucket, begin, option("limit", ROWS_DEFAULT), option("cursor", "")))
-        return await _listed(session, [(bucket, key) for key in page.keys if matches(glob, key)], page.cursor)
+        return await _listed(session, *await entries.keys(session, call.path["bucket"], option("match", b"*"), *wanted))
 
     return json_answer(await call.perform(read))
 
