@@ -169,7 +169,11 @@ def test_what_it_has_become_is_written_down_as_a_newborn_and_read_again(tmp_path
     assert (again.newborn, again.identity, again.cluster.founding()) == (False, identity, value)
     assert read_cluster_file(directory.cluster_path) == cluster
     # The founders' file is of the same cluster and does not know this node: only its password counts.
-    founders = found_cluster(CLUSTER_ID, [make_member(1)], 4, "memory", password="new", secret="another secret, long")
+    founders = found_cluster(
+        CLUSTER_ID,
+        [make_member(1)],
+        NodeConfiguration(partitions=4, engine="memory", password="new", secret="another secret, long"),
+    )
     write_cluster_file(tmp_path / "cluster.json", founders)
     given = begin(None, cluster=str(tmp_path / "cluster.json"))
     assert (given.cluster.password, given.cluster.secret) == ("new", SECRET.decode())
@@ -324,7 +328,9 @@ def test_a_member_that_knows_no_other_is_not_started_to_join_its_own_cluster(
 
     async def main() -> None:
         both = members()
-        cluster = found_cluster(CLUSTER_ID, both[:known], 4, "memory", secret=SECRET.decode())
+        cluster = found_cluster(
+            CLUSTER_ID, both[:known], NodeConfiguration(partitions=4, engine="memory", secret=SECRET.decode())
+        )
         identity = Identity(CLUSTER_ID, both[0].id, "n1", 1, "memory")
         async with started(Peer(2, both)):
             check = asyncio.to_thread(check_membership, [both[1].peer_address], identity, cluster, TLS)
@@ -346,7 +352,9 @@ def test_who_proves_nothing_cannot_keep_a_member_from_starting(
 
     async def main() -> None:
         both = members()
-        cluster = found_cluster(CLUSTER_ID, both[:1], 4, "memory", secret=SECRET.decode())
+        cluster = found_cluster(
+            CLUSTER_ID, both[:1], NodeConfiguration(partitions=4, engine="memory", secret=SECRET.decode())
+        )
         identity = Identity(CLUSTER_ID, both[0].id, "n1", 1, "memory")
         other = msgspec.structs.replace(make_identity(2), cluster_id=claims)
         answers = Peer(2, both, identity=other, credentials=credentials(SECRET if proves else b"another"))

@@ -27,6 +27,7 @@ from quorate.base.members import Member
 from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import LocalCluster
 from quorate.server.cluster.cluster_file import found_cluster, write_cluster_file
+from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import new_id
 from tests.conftest import Cluster
 from tests.programs import need
@@ -143,7 +144,7 @@ def split(sides: tuple[Side, Side], tmp_path_factory: pytest.TempPathFactory) ->
         )
         for number, side in ((1, left), (2, left), (3, right), (4, right), (5, right))
     ]
-    founding = found_cluster(new_id(), members, 64, "rocksdb", password=PASSWORD)
+    founding = found_cluster(new_id(), members, NodeConfiguration(partitions=64, engine="rocksdb", password=PASSWORD))
     plan = Split(tmp_path_factory.mktemp("split") / "data", founding, True, left.name, right.name)
     write_cluster_file(plan.cluster_path, founding)
     cluster = Cluster(plan, patient=True)

@@ -19,6 +19,7 @@ from botocore.credentials import Credentials
 
 from quorate.base.members import Member
 from quorate.server.cluster.cluster_file import found_cluster, write_cluster_file
+from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import new_id
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.tables.ledger import BUCKET, Ledger
@@ -44,7 +45,12 @@ class Nodes:
         self.network = network
         self.members = [self._member(number) for number in (1, 2, 3, 4)]
         file = folder / "cluster.json"
-        write_cluster_file(file, found_cluster(new_id(), self.members[:3], 16, "rocksdb", password=PASSWORD))
+        write_cluster_file(
+            file,
+            found_cluster(
+                new_id(), self.members[:3], NodeConfiguration(partitions=16, engine="rocksdb", password=PASSWORD)
+            ),
+        )
         self.processes: list[NodeProcess] = []
         for member in self.members:
             flags = ["--name", member.name, "--data", str(folder / member.name), "--cluster", str(file), "--attached"]

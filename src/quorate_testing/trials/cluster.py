@@ -24,6 +24,7 @@ from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.members import Member
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, write_cluster_file
+from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import new_id
 from quorate.server.network.client_ports import bind
 
@@ -259,7 +260,9 @@ def _found(addresses: Callable[[int], tuple[str, int]]) -> ClusterFile:
         host, port = addresses(number)
         client, http, peer = (f"{host}:{port + offset + number}" for offset in (0, 100, 200))
         members.append(Member(number, new_id(), f"n{number}", f"machine{number}", "", 1, peer, client, http))
-    return found_cluster(new_id(), members, PARTITIONS, "rocksdb", password=new_id())
+    return found_cluster(
+        new_id(), members, NodeConfiguration(partitions=PARTITIONS, engine="rocksdb", password=new_id())
+    )
 
 
 def _free_addresses() -> Callable[[int], tuple[str, int]]:

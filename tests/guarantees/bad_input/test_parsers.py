@@ -45,6 +45,7 @@ from quorate.node.messages import CODEC
 from quorate.node.peers.incarnations import Greeting, encode_greeting
 from quorate.node.versions.context_tokens import decode_context, encode_context
 from quorate.server.cluster.cluster_file import found_cluster, read_cluster_file, write_cluster_file
+from quorate.server.configuration import NodeConfiguration
 from quorate.server.settings.addresses import parse_address
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import digest_of, pack, unpack
@@ -249,7 +250,9 @@ def test_no_number_is_too_long_to_be_refused(digits: int) -> None:
 @given(data=st.data())
 def test_a_cluster_file_is_read_or_refused_by_its_name(tmp_path: Path, data: st.DataObject) -> None:
     path = tmp_path / "cluster.json"
-    cluster = found_cluster("c" * 32, list(MEMBERS.values()), 8, "rocksdb", secret="5" * 64)
+    cluster = found_cluster(
+        "c" * 32, list(MEMBERS.values()), NodeConfiguration(partitions=8, engine="rocksdb", secret="5" * 64)
+    )
     write_cluster_file(path, cluster)
     path.write_bytes(data.draw(st.binary(max_size=300) | mutations(path.read_bytes())))
     try:
@@ -272,7 +275,9 @@ def test_a_cluster_file_nested_without_end_is_refused(tmp_path: Path, opening: b
 @pytest.mark.every_case
 @pytest.mark.parametrize("rest", [b"\x91" * 5_000, b"\x81\x01" * 5_000, b"\xc1", b""])
 def test_a_ring_in_a_cluster_file_that_cannot_be_read_is_refused(rest: bytes) -> None:
-    cluster = found_cluster("c" * 32, list(MEMBERS.values()), 8, "rocksdb", secret="5" * 64)
+    cluster = found_cluster(
+        "c" * 32, list(MEMBERS.values()), NodeConfiguration(partitions=8, engine="rocksdb", secret="5" * 64)
+    )
     ring = msgspec.msgpack.encode(RING)
     assert msgspec.structs.replace(cluster, decided=ring.hex()).founding() == RING
     with pytest.raises(StartupError, match="the cluster file's ring cannot be used"):

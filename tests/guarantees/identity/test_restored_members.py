@@ -323,7 +323,11 @@ def test_nothing_is_answered_before_the_others_have_connected() -> None:
 
 
 def file_of(members: int) -> ClusterFile:
-    return found_cluster("c" * 32, [member(number) for number in range(1, members + 1)], 16, "rocksdb")
+    return found_cluster(
+        "c" * 32,
+        [member(number) for number in range(1, members + 1)],
+        NodeConfiguration(partitions=16, engine="rocksdb"),
+    )
 
 
 def test_a_file_is_new_until_a_node_has_served_by_it(tmp_path: Path) -> None:

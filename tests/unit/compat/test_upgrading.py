@@ -297,7 +297,9 @@ def test_a_running_node_of_the_first_release_is_recognised(cluster_id, found):
 
 def directory_at(path, level, metadata=None):
     """The directory of n1 at this level, with the memory engine: that of a founder, or with the ring `metadata`."""
-    cluster = found_cluster(format_1.CLUSTER_ID, MEMBERS, 16, "memory", conflicts="lww")
+    cluster = found_cluster(
+        format_1.CLUSTER_ID, MEMBERS, NodeConfiguration(partitions=16, engine="memory", conflicts="lww")
+    )
     if metadata is not None:
         value = to_value(replace(metadata, secrets=of_value(cluster.founding()).secrets), 0)
         cluster = replace(cluster, ring=metadata.ring, decided=msgspec.msgpack.encode(value).hex())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from quorate.base.members import Member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster
+from quorate.server.configuration import NodeConfiguration
 
 
 def member(number: int) -> Member:
@@ -14,4 +15,8 @@ def member(number: int) -> Member:
 
 
 def cluster_of(count: int, cluster_id: str = "c" * 32) -> ClusterFile:
-    return found_cluster(cluster_id, [member(number) for number in range(1, count + 1)], 16, "rocksdb")
+    return found_cluster(
+        cluster_id,
+        [member(number) for number in range(1, count + 1)],
+        NodeConfiguration(partitions=16, engine="rocksdb"),
+    )

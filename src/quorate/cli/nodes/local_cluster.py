@@ -16,6 +16,7 @@ import socket
 import sys
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -28,7 +29,7 @@ from quorate.net.address import join_address, split_address
 from quorate.node.membership.workers import by_host, worker_name
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import HTTP_OFFSET
-from quorate.server.configuration import EngineName, check_grace, check_partitions
+from quorate.server.configuration import EngineName, NodeConfiguration, check_grace, check_partitions
 from quorate.server.directory.data_directory import WORKERS_FILE, new_id, refuse_newer
 from quorate.server.network.client_ports import bind
 from quorate.server.settings.addresses import LOOPBACK
@@ -105,7 +106,8 @@ def plan_cluster(
     if known is None:
         _refuse_orphans(path)
         members = _members(nodes or NODES_DEFAULT, workers or 1, port or PORT_DEFAULT)
-        cluster = _create(members, engine, partitions, password, grace_s, conflicts, bool(as_redis))
+        kind = {"engine": engine, "conflicts": conflicts, "as_redis": as_redis}
+        cluster = _create(members, partitions=partitions, password=password, grace_s=grace_s, **kind)
         write_cluster_file(cluster_path, cluster)
         return LocalCluster(path, cluster, created=True)
     hosts = [len(workers_there) for _, workers_there in by_host(known.ring.members, lambda one: (one.name, one.host))]
@@ -132,29 +134,17 @@ def base_port(cluster: ClusterFile) -> int:
     return split_address(cluster.ring.members[0].client_address)[1] - 1
 
 
-def _create(
-    members: list[Member],
-    engine: EngineName | None,
-    partitions: int | None,
-    password: str | None,
-    grace_s: int | None,
-    conflicts: Conflicts | None,
-    as_redis: bool,
-) -> ClusterFile:
-    if partitions is not None:
-        check_partitions(partitions)
-    if grace_s is not None:
-        check_grace(grace_s)
+def _create(members: list[Member], **options: Any) -> ClusterFile:
+    """Return the file of a new cluster. `options` are fields of `NodeConfiguration`, and None means the default."""
+    if options["partitions"] is not None:
+        check_partitions(options["partitions"])
+    if options["grace_s"] is not None:
+        check_grace(options["grace_s"])
     for member in members:
-        for what, address in (
-            ("client", member.client_address),
-            ("HTTP client", member.http_address),
-            ("peer", member.peer_address),
-        ):
-            bind(address, what).close()
-    return found_cluster(
-        new_id(), members, partitions or 0, engine or "", password or "", "", grace_s or 0, conflicts or "", as_redis
-    )
+        bind(member.client_address, "client").close()
+        bind(member.http_address, "HTTP client").close()
+        bind(member.peer_address, "peer").close()
+    return found_cluster(new_id(), members, NodeConfiguration(**{name: one for name, one in options.items() if one}))
 
 
 def _members(nodes: int, workers: int, port: int) -> list[Member]:

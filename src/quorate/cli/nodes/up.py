@@ -63,25 +63,13 @@ _KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
 )  # fmt: skip
 @cluster_password_option
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON lines on stdout, for programs.")
-def up_command(
-    nodes: int | None,
-    workers: int | None,
-    port: int | None,
-    data: Path,
-    engine: Any,
-    partitions: int | None,
-    grace_s: int | None,
-    conflicts: Any,
-    as_redis: bool | None,
-    password: str | None,
-    as_json: bool,
-) -> int:
+def up_command(data: Path, as_json: bool, **layout: Any) -> int:
     """Run a whole cluster on this machine until Ctrl-C.
 
     Run it again with the same --data to resume the same cluster.
     """
     keep_private()
-    plan = plan_cluster(data, nodes, port, engine, partitions, password, grace_s, workers, conflicts, as_redis)
+    plan = plan_cluster(data, **layout)
     close_to_others(plan.path)
     environment = {name: value for name, value in os.environ.items() if name not in _KEPT_FROM_NODES}
     options = RunOptions("node", environment, as_events=as_json, controlled=True)

@@ -96,7 +96,7 @@ def _prospect(configuration: NodeConfiguration) -> _Prospect:
     configuration = settle_addresses(configuration, is_new)
     if (configuration.join or configuration.peers) and is_new:
         application = prepare(configuration, directory)
-        listen, told = addresses_of_new(configuration, application.password)
+        listen, told = addresses_of_new(configuration, application.settings.password)
         given = given_cluster(configuration)
         members = [member.peer_address for member in given.ring.members] if given is not None else []
         what = "joins the cluster of" if configuration.join else "starts a cluster, or joins the running one, with"

@@ -18,7 +18,6 @@ import os
 import secrets
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Literal
 
 import msgspec
 
@@ -38,7 +37,7 @@ from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.secrets import ClusterSecret, newest
 from quorate.node.notifications.protocol import RedisSettings
-from quorate.server.configuration import EngineName, check_as_redis, decode_secret
+from quorate.server.configuration import EngineName, NodeConfiguration, check_as_redis, decode_secret
 from quorate.server.directory.json_files import read_as, reason, write_document
 
 SECRET_BYTES = 32
@@ -157,32 +156,23 @@ def joined_cluster(password: str, engine: EngineName, value: RingValue, grace_s:
     )
 
 
-def found_cluster(
-    cluster_id: str,
-    members: Sequence[Member],
-    partitions: int = 0,
-    engine: EngineName | Literal[""] = "",
-    password: str = "",
-    secret: str = "",
-    grace_s: int = 0,
-    conflicts: Conflicts | Literal[""] = "",
-    as_redis: bool = False,
-) -> ClusterFile:
-    """Return the file of a new cluster of `members`. Arguments that are 0 or empty get defaults, or a random secret.
+def found_cluster(cluster_id: str, members: Sequence[Member], settings: NodeConfiguration) -> ClusterFile:
+    """Return the file of a new cluster of `members`. Settings that are 0 or empty get defaults, or a random secret.
 
     Raises `StartupError` if these members cannot form a cluster.
     """
+    partitions, conflicts, as_redis = settings.partitions, settings.conflicts, settings.as_redis
     check_as_redis(as_redis, conflicts)
     try:
         ring = create_ring(cluster_id, members, partitions or PARTITIONS_DEFAULT, copies_for(hosts_of(members)))
     except CallerError as error:
         raise StartupError(f"cannot make a cluster: {error}") from None
     return ClusterFile(
-        secret or secrets.token_hex(SECRET_BYTES),
-        password,
-        engine or "rocksdb",
+        settings.secret or secrets.token_hex(SECRET_BYTES),
+        settings.password,
+        settings.engine or "rocksdb",
         ring,
-        grace_s or GRACE_DEFAULT_MS // 1000,
+        settings.grace_s or GRACE_DEFAULT_MS // 1000,
         new=True,
         membership_key=secrets.token_hex(SECRET_BYTES),
         feature_level=FEATURE_LEVEL_MAX,

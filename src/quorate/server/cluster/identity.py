@@ -310,17 +310,7 @@ def make_cluster(configuration: NodeConfiguration, nodes: Sequence[tuple[str, Ma
         )
         for number, (name, told) in enumerate(nodes, 1)
     ]
-    return found_cluster(
-        new_id(),
-        members,
-        configuration.partitions,
-        configuration.engine,
-        configuration.password,
-        configuration.secret,
-        configuration.grace_s,
-        configuration.conflicts,
-        configuration.as_redis,
-    )
+    return found_cluster(new_id(), members, configuration)
 
 
 def _remembered(cluster: ClusterFile, member: Member) -> OwnAddresses | None:

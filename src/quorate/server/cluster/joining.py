@@ -22,9 +22,10 @@ import logging
 import secrets
 import socket
 from collections.abc import Callable
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 import uvloop
+from msgspec.structs import replace
 
 from quorate import __version__
 from quorate.adapters.runtime.system import SystemRng
@@ -35,7 +36,6 @@ from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
 from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
-from quorate.dynamo.ring.buckets import Conflicts
 from quorate.net.handshake import HandshakeRefused, RefusalCode
 from quorate.node.membership.candidates import as_member
 from quorate.node.membership.messages import Candidacy, CandidacyReply
@@ -74,14 +74,9 @@ class Application(NamedTuple):
     """The address on which the node answers the other founders."""
     cluster_id: str
     """The id of the cluster to join, or empty to accept the cluster of the contacted nodes."""
-    secret: str
-    password: str
-    engine: EngineName
+    settings: NodeConfiguration
+    """The node's configuration, completed with the secret, password and engine of the cluster file that it names."""
     tls: PeerTls
-    partitions: int = 0
-    grace_s: int = 0
-    conflicts: Conflicts | Literal[""] = ""
-    as_redis: bool = False
 
 
 def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory, attached: bool) -> Became | None:
@@ -98,7 +93,7 @@ def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory
         stopping = asyncio.Event()
         watch_stop(asyncio.get_running_loop(), stopping, attached)
         waiting = Waiting(application, EventWriter(candidacy.name).emit)
-        address = addresses_of_new(configuration, application.password)[0]["http"]
+        address = addresses_of_new(configuration, application.settings.password)[0]["http"]
         async with health_answered(address, tls, lambda: waiting.doing):
             return await waiting.run(stopping)
 
@@ -211,14 +206,8 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Appli
         addresses=[address for address in configuration.join or configuration.peers if address != told["peer"]],
         listen=listen["peer"],
         cluster_id=given.cluster_id if given is not None else "",
-        secret=secret,
-        password=password,
-        engine=engine,
+        settings=replace(configuration, secret=secret, password=password, engine=engine),
         tls=peer_tls(configuration),
-        partitions=configuration.partitions,
-        grace_s=configuration.grace_s,
-        conflicts=configuration.conflicts,
-        as_redis=configuration.as_redis,
     )
 
 
@@ -228,7 +217,7 @@ class Waiting:
     def __init__(self, application: Application, emit: Callable[..., Any]) -> None:
         self._application = application
         self._emit = emit
-        self._secret = decode_secret(application.secret)
+        self._secret = decode_secret(application.settings.secret)
         self._cluster_id = application.cluster_id
         self._rng = SystemRng()
         self.doing = ""
@@ -362,7 +351,7 @@ class Waiting:
         except PeerError as error:
             self._say_once(name, f"tells of no usable ring: {error}")
             return
-        if of_value(reply.ring).users and not self._application.password:
+        if of_value(reply.ring).users and not self._application.settings.password:
             self._fail(
                 "the cluster has users, and this node has no password: its clients would have every right. Set "
                 "QUORATE_PASSWORD, or `password` in the file of --config, to the password of the other nodes"
@@ -398,22 +387,11 @@ class Waiting:
                 self._found(agreed)
 
     def _found(self, founders: list[Candidacy]) -> None:
-        application = self._application
         members = [as_member(found, number) for number, found in enumerate(founders, 1)]
-        cluster = found_cluster(
-            new_id(),
-            members,
-            application.partitions,
-            application.engine,
-            application.password,
-            application.secret,
-            application.grace_s,
-            application.conflicts,
-            application.as_redis,
-        )
+        cluster = found_cluster(new_id(), members, self._application.settings)
         log.info("creating cluster %s with %s", cluster.cluster_id, ", ".join(member.name for member in members))
         own = members[0]
-        identity = Identity(cluster.cluster_id, own.id, own.name, own.number, application.engine)
+        identity = Identity(cluster.cluster_id, own.id, own.name, own.number, cluster.engine)
         self._joined = Became(identity, cluster)
         self._end()
 
@@ -463,9 +441,10 @@ class Waiting:
             return
         returns = member.id == reply.returns_as
         what = "; its disk is empty, and the others fill it" if returns else ""
-        cluster = joined_cluster(application.password, application.engine, reply.ring, reply.grace_s)
+        settings = application.settings
+        cluster = joined_cluster(settings.password, settings.engine or "rocksdb", reply.ring, reply.grace_s)
         log.info("this node is member %d of cluster %s%s", member.number, cluster.cluster_id, what)
-        identity = Identity(cluster.cluster_id, member.id, member.name, member.number, application.engine)
+        identity = Identity(cluster.cluster_id, member.id, member.name, member.number, cluster.engine)
         self._joined = Became(identity, cluster, newborn=not returns)
         self._end()
 

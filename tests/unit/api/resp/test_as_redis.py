@@ -9,7 +9,7 @@ import pytest
 from quorate.base.errors import StartupError
 from quorate.node.membership.metadata import of_value
 from quorate.server.cluster.cluster_file import found_cluster
-from quorate.server.configuration import load_configuration
+from quorate.server.configuration import NodeConfiguration, load_configuration
 from tests.unit.api.resp.three_servers import Servers
 from tests.unit.small_cluster import member
 
@@ -22,7 +22,7 @@ def cluster() -> Servers:
 
 
 def test_a_new_cluster_keeps_the_flag_and_its_defaults(tmp_path: Path) -> None:
-    metadata = of_value(found_cluster("c", [member(1)], 16, as_redis=True).founding())
+    metadata = of_value(found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True)).founding())
     properties = metadata.buckets.properties(b"any")
     assert (metadata.redis.as_redis, properties.conflicts, properties.placement) == (True, "none", "together")
     with pytest.raises(StartupError, match="--conflicts lww"):

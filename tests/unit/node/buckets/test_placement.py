@@ -26,6 +26,7 @@ from quorate.node.membership.metadata import of_value
 from quorate.node.repair.saved_trees import load_trees, save_trees, shape_of
 from quorate.node.store import Admin, MembershipChange
 from quorate.server.cluster.cluster_file import found_cluster
+from quorate.server.configuration import NodeConfiguration
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster, member
 from tests.unit.table_cluster import TABLE, TableCluster, item, values
@@ -122,7 +123,7 @@ def test_it_is_refused_beside_nodes_of_the_last_release() -> None:
 
 
 def test_a_new_cluster_can_have_it_as_its_default() -> None:
-    file = found_cluster("c", [member(1)], 16, as_redis=True)
+    file = found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True))
     assert of_value(file.founding()).buckets.properties(b"any").pin == 0
 
 
