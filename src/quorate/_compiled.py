@@ -129,7 +129,6 @@ REASON_FOR_SOURCES: Final = _reason_for_sources(_BUILD_PATH)
 COMPILED: Final = not REASON_FOR_SOURCES
 """Do the compiled modules run?"""
 BUILD: Final = "compiled" if COMPILED else f"pure Python: {REASON_FOR_SOURCES}"
-"""For people."""
 
 if COMPILED:
     sys.meta_path.insert(0, CompiledModules(_BUILD_PATH))

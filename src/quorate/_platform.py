@@ -330,7 +330,6 @@ def clock_is_synchronised() -> bool | None:
 
 
 def _c_function(name: str) -> Any:
-    """A function of the C library, or None."""
     import ctypes  # noqa: PLC0415 - slow to import, and rarely needed
 
     with suppress(OSError):

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from quorate.adapters.storage.high_water_mark import high_water_mark_file
-from quorate.adapters.storage.lost_writes import LOST_WRITES_NAME
+from quorate.adapters.storage.salvage import LOST_WRITES_NAME
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, run_cli

@@ -46,8 +46,6 @@ def _bucket_of(latency_ms: float) -> int:
 
 
 class LatencyHistogram:
-    """Latencies in milliseconds, by bucket."""
-
     def __init__(self) -> None:
         self.counts = [0] * BUCKETS
         self.sum_ms = 0.0

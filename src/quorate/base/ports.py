@@ -23,11 +23,9 @@ class Clock(Protocol):
 
     def wall_ms(self) -> int:
         """Return the milliseconds since the Unix epoch. The value may jump in either direction."""
-        ...
 
     def monotonic_ms(self) -> float:
         """Return the milliseconds since an arbitrary fixed moment. The value never decreases."""
-        ...
 
 
 class Rng(Protocol):
@@ -35,11 +33,9 @@ class Rng(Protocol):
 
     def random(self) -> float:
         """Return a float in [0, 1)."""
-        ...
 
     def below(self, bound: int) -> int:
         """Return an integer in [0, bound)."""
-        ...
 
     def token_bytes(self, size: int) -> bytes: ...
 
@@ -53,7 +49,6 @@ class Scheduler(Protocol):
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Run `callback` in the next iteration, after everything that is already due."""
-        ...
 
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> Cancellable: ...
 
@@ -67,41 +62,32 @@ class PeerHandler(Protocol):
     @property
     def incarnation(self) -> int:
         """A number that changes whenever this node restarts or its store is replaced."""
-        ...
 
     def greet(self, member: int) -> bytes:
         """Return the greeting to send to `member` when it connects."""
-        ...
 
     def on_greeting(self, member: int, incarnation: int, greeting: bytes) -> str:
         """Check the greeting of a connecting member. Returns the reason to refuse it, or "". Raises `PeerError`."""
-        ...
 
     def ask(self, member: int, answered: Callable[[bool], None]) -> None:
         """Test whether `member` responds on its current connection. Calls `answered` once: False if it disconnects."""
-        ...
 
     def on_displaced(self, reason: str) -> None:
         """Called when another process with this node's identity has taken its place. `reason` is for the operator."""
-        ...
 
     def on_message(self, member: int, message: Any, age_ms: float) -> None:
         """Handle a `PeerMessage` from `member` that spent about `age_ms` in transit."""
-        ...
 
     def on_connected(self, member: int) -> None: ...
 
     def on_disconnected(self, member: int) -> None:
         """Called when the connection to `member` ends. Messages that were on their way to it may be lost."""
-        ...
 
     def on_candidacy(self, message: Any, answer: Callable[[Any], None]) -> None:
         """Handle a request to join from a node that holds the cluster secret. Call `answer` immediately or never."""
-        ...
 
     def on_removed(self, reason: str) -> None:
         """Called when a member reports that this node was removed from the cluster. `reason` is for the operator."""
-        ...
 
 
 class Transport(Protocol):
@@ -116,21 +102,17 @@ class Transport(Protocol):
 
         Returns False, and never sends the message, if there is no connection or its buffer is full.
         """
-        ...
 
     def connected(self, member: int) -> bool: ...
 
     def heard_ms(self, member: int) -> float:
         """The monotonic time at which bytes last arrived from `member`, or minus infinity if it is not connected."""
-        ...
 
     def exchanged(self, member: int) -> tuple[int, int]:
         """Return the numbers of frames sent to and received from `member` since this process started."""
-        ...
 
     def waiting_bytes(self, member: int) -> int:
         """Return the approximate number of bytes that are queued for `member`."""
-        ...
 
     def set_members(
         self, members: Sequence[Member], departed: Sequence[Departed] = (), lingering: Sequence[int] = ()
@@ -141,7 +123,6 @@ class Transport(Protocol):
         have data to hand over. An authenticated peer with a higher number than any known one is admitted, because it
         must have joined in a ring that this node has not received yet.
         """
-        ...
 
 
 class Space(IntEnum):
@@ -186,7 +167,6 @@ class Pin(Protocol):
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with start ≤ key < end, in order. A new scan ends this one. May raise `StorageError`."""
-        ...
 
     def close(self) -> None: ...
 
@@ -205,35 +185,27 @@ class Engine(Protocol):
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
         """Return the value of each key, or None. It is cheaper than separate gets, especially for neighbouring keys."""
-        ...
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with start ≤ key < end as they were when the scan began, in key order or in `reverse`."""
-        ...
 
     def pin(self) -> Pin:
         """Take a snapshot. Raises `Overloaded` if earlier snapshots hold too much memory."""
-        ...
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         """Apply all operations, or none, in order."""
-        ...
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         """Flush all earlier writes to the disk in the background, and then call `done` on the event loop."""
-        ...
 
     def data_bytes(self) -> int:
         """Return the approximate size of the stored records, for reports and plans."""
-        ...
 
     def free_fraction(self) -> float:
         """Return the fraction of the file system that is free. The value may be a second old.
 
         Raises `StorageError` if the store's directory has disappeared or has become read-only.
         """
-        ...
 
     def close(self) -> None:
         """Flush, mark the store clean and release it. Idempotent."""
-        ...

@@ -20,8 +20,6 @@ CONTENT_TYPES = {
 
 
 class Asset(msgspec.Struct, frozen=True):
-    """One file, as it is served."""
-
     body: bytes
     content_type: str
     etag: str

@@ -64,7 +64,6 @@ async def fetch_missing(store: KeyStore, error: StorageError) -> None:
 
 
 def members_in(session: Session, key: Key, found: GetResult) -> Members:
-    """Return the members of the collection in `found`, paged or not. Read them with `fetching`."""
     if found.collection is None or not found.collection.is_paged:
         return Members(() if found.collection is None else found.collection.elements)
     return members(session.store, key, found.collection)

@@ -190,7 +190,6 @@ class MovedCopy(Protocol):
 
     def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
         """Store the new key in the other regions. After a failure, call again. `timeout_ms=0` selects the default."""
-        ...
 
 
 class HistoryBounds(NamedTuple):
@@ -217,41 +216,33 @@ class KeyStore(Protocol):
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
         """This node's local pages of the key. A large collection is stored outside its record, in a tree of pages."""
-        ...
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         """Fetch the `missing` pages of a large collection from other nodes."""
-        ...
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
         """Prepare to move `source` to `target`, as in RENAME. Returns a `MovedCopy` if other regions must store the
         target before the source is removed, a `Failure` if such a region is unreachable, and otherwise None."""
-        ...
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
         """How far a read of this key can be trusted to show whether a retried write has already taken effect."""
-        ...
 
     def transactions(self) -> Transactions:
         """The interface for changing several keys atomically."""
-        ...
 
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         """A bucket's properties, or the defaults for an empty name. While the properties are being changed, `after`
         selects the new ones."""
-        ...
 
     @property
     def serves(self) -> bool:
         """False until this node has received the cluster's ring. Before that, `bucket_properties` may be wrong."""
-        ...
 
     @property
     def notifications(self) -> Notifications: ...
 
     def count(self, event: str) -> None:
         """Increment the metric `event`. The RESP and HTTP servers use this, for example when GET resolves siblings."""
-        ...
 
 
 class ClusterAdmin(Protocol):
@@ -259,29 +250,23 @@ class ClusterAdmin(Protocol):
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with the key's slot, partition and preference list, and with what each replica holds."""
-        ...
 
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with a `ClusterDocument`: the cluster as this node sees it, and every reachable node's own report."""
-        ...
 
     def staleness(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with a `StalenessDocument`: the estimated chance that a read sees a write, by the time since that write
         was acknowledged. An empty `bucket` selects the default properties."""
-        ...
 
     def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         """Start anti-entropy between this node and all others, unless such a pass is already running. It covers
         `bucket`, or all buckets if that is empty. Replies immediately, like `repair_status`."""
-        ...
 
     def repair_status(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with the progress of the latest anti-entropy pass that `repair` started."""
-        ...
 
     def buckets(self) -> dict[bytes, BucketProperties]:
         """The properties of each bucket that was configured explicitly, by name."""
-        ...
 
     def begin_restore(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
         """Prepare this node for a restore. The reply's `empty` is True if the node has no keys in `bucket` (b"": any).
@@ -289,7 +274,6 @@ class ClusterAdmin(Protocol):
         `known_epoch` is the highest epoch of any actor id in the backup (`dynamo.versions.actor`), not a bucket's
         epoch. New writes must use higher ones, or restored records could appear to supersede them.
         """
-        ...
 
     def restore(
         self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
@@ -299,11 +283,9 @@ class ClusterAdmin(Protocol):
         The reply counts the keys by outcome. `source` describes the backup, and is needed when restoring into buckets
         that already hold keys (`node.restore.merged_backups`).
         """
-        ...
 
     def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
         """Refuse writes to `bucket` for `duration_ms`; 0 allows them again. An empty name selects all buckets."""
-        ...
 
     def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
         """Change a bucket's properties, or the cluster's defaults if the name is empty.
@@ -311,25 +293,20 @@ class ClusterAdmin(Protocol):
         Replies when all reachable members use the change. If the change has to move data, it replies without waiting,
         and `becomes` in the reply has the future n, r and w. The reply also has `bucket` and all current properties.
         """
-        ...
 
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         """Reply with one page of the list of non-empty buckets, and their estimated sizes."""
-        ...
 
     def count_keys(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
         """Count the live keys exactly. Replies with None if the caller must list the keys to count them."""
-        ...
 
     def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None]) -> None:
         """Delete all keys of these buckets, for FLUSHDB and FLUSHALL. Unlike `delete_buckets`, it needs all members to
         be reachable, and keeps staged or previous contents (`change_bucket_epoch`). A failure means that nothing was
         deleted, unless its kind is `unknown`."""
-        ...
 
     def bucket_epoch(self, bucket: bytes) -> int:
         """The id of the bucket's current epoch, under which its keys are stored."""
-        ...
 
     def delete_buckets(
         self,
@@ -345,7 +322,6 @@ class ClusterAdmin(Protocol):
         is given and is not the current epoch. Unless `force` is set, fails with `unavailable` if the unreachable
         members are enough to acknowledge a write on their own.
         """
-        ...
 
     def change_bucket_epoch(
         self,
@@ -365,31 +341,25 @@ class ClusterAdmin(Protocol):
 
         The reply has the epoch ids `live`, `previous` and `staged`. `force` works as in `delete_buckets`.
         """
-        ...
 
     def set_user(
         self, name: str, change: UserChange, password: PasswordHash | None, reply: Callable[[Admin | Failure], None]
     ) -> None:
         """Add a user, or change a user's rights. A `password` becomes valid in addition to the user's existing ones.
         Replies with the list of all users, once all reachable members use the change."""
-        ...
 
     def delete_user(self, name: str, reply: Callable[[Admin | Failure], None]) -> None:
         """Delete a user. Replies like `set_user`."""
-        ...
 
     def plan(self, change: MembershipChange, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with a `PlanDocument` that shows what `change` would do. It changes nothing."""
-        ...
 
     def commit(self, change: MembershipChange, plan_id: str, reply: Callable[[Admin | Failure], None]) -> None:
         """Start `change`, whose `plan_id` came from `plan`. Replies like `transfers` once the members have agreed on
         it. Fails with `caller` if the ring has changed since the plan was made."""
-        ...
 
     def abort(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Undo the running membership change if that is still possible. Replies like `transfers`."""
-        ...
 
     def force(
         self,
@@ -404,21 +374,17 @@ class ClusterAdmin(Protocol):
         Fails with `caller` if one of them still answers and `even_if_running` is False. It also does if transactions
         could remain half-applied and `remedy` does not say what to do about them.
         """
-        ...
 
     def preview_force(
         self, lost: list[str], reply: Callable[[Admin | Failure], None], remedy: Remedy = NO_REMEDY
     ) -> None:
         """A dry run of `force`. The reply has `warnings`, `losses`, and in `blocked` any reason to refuse it."""
-        ...
 
     def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with a `TransfersDocument`, which shows the progress of the running membership change."""
-        ...
 
     def members(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with a `MembersDocument`, which lists the members and the nodes that are waiting to join."""
-        ...
 
     def rotate_secret(self, step: RotationStep, reply: Callable[[Admin | Failure], None]) -> None:
         """Take one step in rotating the cluster's secret. Repeating a step has no effect.
@@ -427,48 +393,38 @@ class ClusterAdmin(Protocol):
         removed node may still have writes to hand over). While `missing` or `owes` is set, the step `finish` fails with
         `caller`. The step `finish now` succeeds anyway, and locks those nodes out.
         """
-        ...
 
     def feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with the cluster's `feature_level`, which selects the data formats in use, and with the highest level
         that each member supports (`supported`; null if it did not answer)."""
-        ...
 
     def raise_feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Raise the feature level to the highest that all members support, and reply like `feature_level`. Fails with
         `unavailable` if a member does not answer, and with `caller` if one supports no higher level."""
-        ...
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
         """Send a Pub/Sub message to the subscribers on all other nodes. Delivery is not guaranteed."""
-        ...
 
     def on_published(self, deliver: Callable[[bytes, bytes, bool], None]) -> None:
         """From now on, call `deliver(channel, message, sharded)` for each Pub/Sub message from another node."""
-        ...
 
     def ring(self) -> Ring:
         """The current ring, including any change of membership or replication that is in progress."""
-        ...
 
     def self_number(self) -> int: ...
 
     def reachable(self, member: int) -> bool:
         """True if `member` seems to be up. For this node's own number, True unless it is read-only or not serving."""
-        ...
 
     def level(self) -> int:
         """The cluster's feature level, which selects the data formats in use (`base.feature_level`)."""
-        ...
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
         """Make sure that this node's ring is up to date. Replies with None once this node has every ring that a
         majority had when the call began, and a majority has this node's ring."""
-        ...
 
     def lacking(self) -> str:
         """Why clients should use another node for now, or empty if this one is ready (`node.reports.readiness`)."""
-        ...
 
 
 class Indexes(Protocol):
@@ -478,24 +434,19 @@ class Indexes(Protocol):
 
     def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
         """Read a page of index entries from the replicas. Fails with `unavailable` while the index is being built."""
-        ...
 
     def feeds(self) -> list[bytes]:
         """The buckets that have a change feed."""
-        ...
 
     def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
         """Read each member's change feed after the cursor. Fails with `caller` if the cursor is too old."""
-        ...
 
     def wait_for_feed(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
         """Reply with True as soon as the feed may have changed since a `feed_lists` call that began at the monotonic
         time `since_ms`, or with False after `timeout_ms`."""
-        ...
 
     def change(self, change: IndexChange, reply: Callable[[IndexesDocument | Failure], None]) -> None:
         """Create and drop indexes by one majority vote. The reply does not wait until existing keys are indexed."""
-        ...
 
     def progress(self, bucket: bytes, reply: Callable[[IndexesDocument | Failure], None]) -> None: ...
 

@@ -606,7 +606,6 @@ def _log_as(configuration: NodeConfiguration, name: str, attached: bool) -> None
 
 
 def _member_of(node: Node) -> Member | None:
-    """Return this node's entry in the ring, or None if it is no longer a member."""
     return next((member for member in node.ring().members if member.number == node.self_number()), None)
 
 

@@ -86,7 +86,6 @@ class CommitQueue:
         self._schedule()
 
     def holds(self, key: bytes) -> bool:
-        """True if a write of this data key is queued."""
         return key in self._queued
 
     def write_if_queued(self, key: bytes) -> None:

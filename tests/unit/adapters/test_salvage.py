@@ -13,10 +13,9 @@ import pytest
 from quorate._platform import deleted_open_file
 from quorate.adapters.storage import salvage as salvage_module
 from quorate.adapters.storage.directory_check import broken_files, put_back
-from quorate.adapters.storage.lost_writes import LOST_WRITES_NAME
 from quorate.adapters.storage.readable import END
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.adapters.storage.salvage import kept_gaps, prepare, refuse_cutting_log, salvage
+from quorate.adapters.storage.salvage import LOST_WRITES_NAME, kept_gaps, prepare, refuse_cutting_log, salvage
 from quorate.base.errors import DamagedBlock, DamagedStore, StorageError
 from quorate.base.ports import Space, Witness
 from tests.guarantees.support.damage import quick_folder

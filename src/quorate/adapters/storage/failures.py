@@ -64,7 +64,6 @@ def read_error(path: Path, error: Exception) -> StorageError:
 
 
 def write_error(path: Path, error: Exception) -> StorageError:
-    """Translate the error of a failed write."""
     return StorageError(f"cannot write to {path}: {explain(error)}")
 
 

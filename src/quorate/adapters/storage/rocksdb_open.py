@@ -2,6 +2,9 @@
 
 The log is first read strictly. If more than its last record is broken, it is read again up to the damage. A database
 that still cannot be opened is left unchanged for `salvage`.
+
+A database with column families from a newer version is refused first. RocksDB would change its files before refusing to
+write, and would silently leave those families out when reading.
 """
 
 from __future__ import annotations
@@ -11,11 +14,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from rocksdict import Cache, DBRecoveryMode, Rdict
+from rocksdict import Cache, DBRecoveryMode, Options, Rdict
 
 from quorate.adapters.storage.failures import is_corruption, is_lock, open_error
 from quorate.adapters.storage.high_water_mark import HighWaterMark, manifest_number
-from quorate.adapters.storage.rocksdb_logs import disarm, whole_bytes
+from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm, whole_bytes
 from quorate.adapters.storage.rocksdb_options import (
     FAMILY_NAMES,
     SALVAGING_RECOVERY,
@@ -23,7 +26,7 @@ from quorate.adapters.storage.rocksdb_options import (
     database_options,
     family_options,
 )
-from quorate.base.errors import DamagedStore
+from quorate.base.errors import DamagedStore, NewerFormat
 
 DATABASE_NAME: Final = "rocksdb"
 _CURRENT_BYTES_MAX: Final = 64
@@ -109,3 +112,17 @@ def _disarm_logs(directory: Path) -> None:
     for file in sorted([*directory.glob("*.log"), *directory.glob("MANIFEST-*")]):
         for offset in disarm(file):
             log.warning("the type of the record at %d in %s was damaged; its checksum decides over it", offset, file)
+
+
+def refuse_unknown_families(database: Path) -> None:
+    """Raise `NewerFormat` if `database` has an unknown column family. It only reads, and ignores a damaged database."""
+    try:
+        manifest = manifest_of(database)
+        if manifest is None or blocking_records(manifest):
+            return
+        names = Rdict.list_cf(str(database), Options(raw_mode=True))
+    except Exception:
+        return
+    unknown = sorted(set(names) - set(FAMILY_NAMES.values()))
+    if unknown:
+        raise NewerFormat(database, f"it has the unknown column family '{unknown[0]}'")

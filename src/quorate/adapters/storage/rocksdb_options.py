@@ -109,7 +109,6 @@ def database_options(cache: Cache, write_buffer_bytes: int, recovery_mode: DBRec
 
 
 def family_options(cache: Cache, write_buffer_bytes: int) -> Options:
-    """Options of one column family."""
     options = Options(raw_mode=True)
     options.set_write_buffer_size(write_buffer_bytes // _MEMTABLES_IN_BUDGET)
     options.set_min_write_buffer_number_to_merge(_MEMTABLES_MERGED)

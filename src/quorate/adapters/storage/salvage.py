@@ -8,6 +8,10 @@ steps is safe:
 3. The shutdown marker records a rollback. So the node will take new actor ids, stop voting and bootstrap all
    partitions, as it does after a restore from a snapshot.
 4. The new database replaces the old one.
+
+A flag file records that a damaged log has lost acknowledged writes, so that any key may show an older value. It stays
+until other replicas have repaired the loss, or an operator accepts the loss by deleting it. A log that ends early after
+a power cut does not count as damaged, because `durability=os` allows that.
 """
 
 from __future__ import annotations
@@ -24,13 +28,12 @@ from rocksdict import Cache, Rdict, WriteBatch
 
 from quorate.adapters.storage.atomic_files import replace_file, sync_directory
 from quorate.adapters.storage.failures import damaged_store, explain
-from quorate.adapters.storage.high_water_mark import read_high_water_mark
-from quorate.adapters.storage.lost_writes import log_was_changed, note_if_log_is_short, note_lost_writes
+from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.rocksdb_flush import flush_idle
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_is_cut, manifest_of
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, database_options, family_options
-from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
+from quorate.adapters.storage.shutdown_marker import MARKER_NAME, Marker, read_marker, write_marker
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.base.errors import DamagedBlock, StorageError
 from quorate.base.limits import MIB
@@ -45,6 +48,8 @@ _BATCH_BYTES: Final = MIB
 _MEMORY_BYTES: Final = 64 * MIB
 _FREE_FRACTION_MIN: Final = 0.03
 """The share of the disk that must remain free after the copy, because a node with less refuses writes."""
+LOST_WRITES_NAME: Final = "LOST_WRITES"
+_TEXT: Final = b"This store's log was damaged, and acknowledged writes are lost. Delete this file to accept that.\n"
 
 
 def prepare(store: Path) -> None:
@@ -208,3 +213,31 @@ def _swap(store: Path) -> None:
         (store / _READY_NAME).rename(store / DATABASE_NAME)
         sync_directory(store)
     shutil.rmtree(store / _OLD_NAME, ignore_errors=True)
+
+
+def note_lost_writes(store: Path) -> None:
+    """Create the flag file. Call this before the damaged log is replaced. Raises `OSError`."""
+    replace_file(store / LOST_WRITES_NAME, _TEXT)
+
+
+def note_if_log_is_short(store: Path) -> None:
+    """Create the flag file if the damaged log ends before the store's high-water mark. Raises `OSError`."""
+    marker, mark = read_marker(store), read_high_water_mark(store)
+    if marker is None or mark is None or marker.incarnation != mark.incarnation:
+        return
+    with suppress(StorageError), closing(Snapshot(store / DATABASE_NAME, of_node=True)) as snapshot:
+        if snapshot.sequence() < mark.sequence:
+            note_lost_writes(store)
+
+
+def log_was_changed(store: Path) -> bool:
+    """True if a log was changed or deleted after the last write, and the shutdown marker was not.
+
+    This distinguishes a truncated log from a restored snapshot, which changes the marker too, or nothing.
+    """
+    database = store / DATABASE_NAME
+    with suppress(OSError):
+        written_ns = high_water_mark_file(store).stat().st_mtime_ns
+        changed_ns = max(path.stat().st_mtime_ns for path in (database, *database.glob("*.log")))
+        return (store / MARKER_NAME).stat().st_ctime_ns <= written_ns < changed_ns
+    return False

@@ -41,8 +41,6 @@ _CODEC = Codec(messages)
 
 
 class Answer(NamedTuple):
-    """A node's answer to a candidacy."""
-
     name: str
     cluster_id: str
     """The node's cluster, or "" if it is a candidate itself."""
@@ -144,7 +142,6 @@ class Hello(NamedTuple):
     cluster_id: str
     """The node's cluster, or "" if it is not a member yet."""
     wall_ms: int
-    """The node's wall clock."""
     level: int
     """The feature level of the node's ring, if it is a member."""
 

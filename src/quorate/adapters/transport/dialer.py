@@ -32,7 +32,6 @@ class Connect(Protocol):
     async def __call__(self, member: Member, host: str, port: int) -> None:
         """Open a connection to `member`, unless there is one. Its end is reported to `Dialer.connection_ended`. Raises
         `OSError`."""
-        ...
 
 
 def reconnect_delay_ms(failures: int, random: float) -> float:

@@ -18,7 +18,6 @@ class MeetingPlaces:
         self._seen: dict[int, str] = {}
 
     def saw(self, number: int, address: str) -> None:
-        """Remember that member `number` answered at `address`."""
         self._seen[number] = address
 
     def next(self, number: int, failures: int, taken: Collection[str]) -> str:

@@ -1,4 +1,4 @@
-"""Turns the body of a request into a checked document, within bounds on time and memory.
+"""Turns the body of a request, which may be compressed, into a checked document, within bounds on time and memory.
 
 A large body is measured first, and its decoded form counts in the clients' memory. If it has many values, it is decoded
 part by part, and its items are checked in steps. Other requests run in between.
@@ -7,6 +7,7 @@ part by part, and its items are checked in steps. Other requests run in between.
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ from quorate.data.session import Session
 from quorate.data.tables import limits
 from quorate.data.tables.errors import TableError, invalid
 from quorate.data.tables.json_size import measured
+from quorate.data.tables.limits import REQUEST_BYTES_MAX
 from quorate.data.tables.values import ITEM_TOO_LARGE, TOO_DEEP, checked_in_steps
 
 _NAMED_FIRST: Final = ("CreateTable", "UpdateTable", "DeleteTable", "DescribeTable")
@@ -42,6 +44,11 @@ _HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]")
 _ANY: Final = msgspec.json.Decoder()
 _MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _ELEMENTS: Final = msgspec.json.Decoder(list[msgspec.Raw])
+NOT_DECOMPRESSED: Final = "InternalFailure"
+"""DynamoDB reports a body that it cannot decompress with the status 500."""
+_WINDOWS: Final = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
+_PARTS_MAX: Final = 16
+"""The most gzip members that one body may concatenate."""
 
 
 def small_request(shape: Shape, target: str, body: bytes) -> Document:
@@ -131,3 +138,29 @@ def _check_map(values: Document, name: str) -> Divided[None]:
         values[key] = checked = yield from checked_in_steps(value, left_bytes)
         left_bytes -= len(key) + checked.size
         yield
+
+
+def decompressed(encoding: str, body: bytes) -> bytes:
+    """Decompress `body` as its `Content-Encoding` header says, up to the size limit of a request. Raises
+    `TableError`."""
+    window, plain = _WINDOWS.get(encoding.lower()), b""
+    if window is None:
+        raise _refusal(f"the encoding {encoding[:32]} is not supported; use gzip or deflate")
+    for _ in range(_PARTS_MAX):
+        part = zlib.decompressobj(window)
+        try:
+            plain += part.decompress(body, REQUEST_BYTES_MAX + 1 - len(plain))
+        except zlib.error as error:
+            raise _refusal(str(error)) from None
+        if len(plain) > REQUEST_BYTES_MAX:
+            raise _refusal(f"it has more than {REQUEST_BYTES_MAX} bytes")
+        if not part.eof:
+            raise _refusal("it is cut short")
+        body = part.unused_data
+        if not body:
+            return plain
+    raise _refusal(f"it has more than {_PARTS_MAX} parts")
+
+
+def _refusal(reason: str) -> TableError:
+    return TableError(NOT_DECOMPRESSED, f"Nothing was done, because the body cannot be decompressed: {reason}")

@@ -21,24 +21,26 @@ from multidict import CIMultiDict, MultiMapping
 
 from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import NO_BODY, Call, ReadResult
-from quorate.api.dynamodb.compression import NOT_DECOMPRESSED, decompressed
-from quorate.api.dynamodb.reservation import Reservation
+from quorate.api.dynamodb.decoding import NOT_DECOMPRESSED, decompressed
 from quorate.api.dynamodb.retries import Retries
 from quorate.api.dynamodb.service import Reply, error_reply
 from quorate.api.dynamodb.signature import Signature, signature_in, verify
 from quorate.api.http import call as http
 from quorate.api.http.bodies import read_body, send_in_pieces
+from quorate.api.http.call import NO_ROOM, NO_ROOM_RETRY_MS
 from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.problems import Problem
 from quorate.api.logins import Login, Logins
 from quorate.base import steps
+from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
+from quorate.data.failures import Failed
 from quorate.data.rights import Need
 from quorate.data.session import Operation, Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.completions import Attempt
 from quorate.data.tables.errors import TableError
-from quorate.data.tables.limits import REQUEST_BYTES_MAX
+from quorate.data.tables.limits import REQUEST_BYTES_MAX, REQUEST_MEMORY_BYTES_MAX, RESERVED_BYTES_MAX
 from quorate.data.tables.storage import encode
 from quorate.data.tables.upkeep import Upkeep
 from quorate.node.membership.secrets import ClusterSecret
@@ -53,6 +55,8 @@ _READS: Final = ("GetItem", "GetItems", "Query", "Scan", "GetRecords")
 _UNSIGNED: Final = Signature("", "", "us-east-1", "", "")
 _THROTTLED: Final = error_reply(TableError("ThrottlingException", http.NO_ROOM))
 log = logging.getLogger("quorate.dynamodb")
+_NO_ROOM: Final = Failure("overloaded", NO_ROOM, [], NO_ROOM_RETRY_MS)
+_TOO_MUCH: Final = Failure("overloaded", "the request's items take too much memory; send fewer in each request")
 
 
 class _Caller(NamedTuple):
@@ -277,3 +281,25 @@ async def _guarded(call: Call, reservation: Reservation, target: str, body: byte
         reply = error_reply(TableError("InternalServerError", "internal error. The node's log has details"), 500)
     reservation.has_ended = True
     return reply
+
+
+class Reservation:
+    """The memory that one request has reserved. Its connection releases it when the reply is ready."""
+
+    __slots__ = ("_bytes", "_connection", "has_ended")
+
+    def __init__(self, connection: HttpConnection) -> None:
+        self._connection = connection
+        self._bytes = 0
+        self.has_ended = False
+
+    def add(self, size: int) -> None:
+        """Reserve `size` more bytes, or release them if it is negative. Raises `Failed` if there is no room."""
+        if self.has_ended:
+            return
+        total = self._bytes + size
+        if total > REQUEST_MEMORY_BYTES_MAX:
+            raise Failed(_TOO_MUCH)
+        if not self._connection.hold(min(total, RESERVED_BYTES_MAX) - min(self._bytes, RESERVED_BYTES_MAX)):
+            raise Failed(_NO_ROOM)
+        self._bytes = total

@@ -33,8 +33,6 @@ def projected(item: Item, clauses: Clauses) -> Item:
 
 
 class Read(NamedTuple):
-    """An item that was read for a batch or transaction."""
-
     shown: msgspec.Raw | None
     """The projected item as JSON, which takes far less memory than the decoded item. It is None if there is no item,
     or if a filter has excluded it."""

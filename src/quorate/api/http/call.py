@@ -164,7 +164,6 @@ def problem_answer(problem: Problem, request_id: str) -> web.Response:
 
 
 def json_answer(document: Any, status: int = 200) -> web.Response:
-    """A response with `document` as JSON."""
     return web.Response(body=_encode(document), status=status, headers=json_headers())
 
 

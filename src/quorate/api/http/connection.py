@@ -302,8 +302,6 @@ class HttpConnection(web.RequestHandler):
 
 
 class Asset(Protocol):
-    """One file of the dashboard."""
-
     @property
     def body(self) -> bytes: ...
 

@@ -75,8 +75,6 @@ class _Branch:
 
 
 class Router:
-    """Finds the route of a request."""
-
     def __init__(self, routes: tuple[Route, ...]) -> None:
         self._root = _Branch()
         for route in routes:

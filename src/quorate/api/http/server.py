@@ -78,7 +78,6 @@ class HttpServer(ServerState, web.Server):
         self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
 
     def __call__(self) -> HttpConnection:
-        """Create the protocol object for a new connection."""
         return HttpConnection(
             self,
             loop=self._loop,
@@ -100,7 +99,6 @@ class HttpServer(ServerState, web.Server):
                 connection.force_close()
 
     def abort(self) -> None:
-        """Close all connections immediately."""
         self.close()
         for connection in list(self.clients):
             connection.abort()

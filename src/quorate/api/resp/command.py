@@ -126,12 +126,10 @@ class Command:
         return self.arguments_min if self.arguments_min == self.arguments_max else -self.arguments_min
 
     def wrong_number(self, count: int) -> bytes:
-        """Return the error reply for a wrong number of arguments."""
         limit = f": it takes at most {self.arguments_max}" if count > self.arguments_max >= ANY_NUMBER else ""
         return replies.error("ERR", f"wrong number of arguments for '{self.name}' command{limit}")
 
     def handled_by(self, handler: Handler) -> Command:
-        """Return a copy of this command with another handler."""
         command = Command(
             self.name,
             handler,

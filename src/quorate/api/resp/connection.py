@@ -190,7 +190,6 @@ class RespConnection(Client):
         return pending
 
     def reply(self, body: bytes) -> None:
-        """Reply to the current command."""
         pending = PendingReply(self, self.resp3)
         self.pending.append(pending)
         pending.fill(body)

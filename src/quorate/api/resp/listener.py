@@ -158,7 +158,6 @@ class RespListener:
             connection.close_after_replies()
 
     def abort(self) -> None:
-        """Close all connections immediately."""
         self.close()
         for connection in list(self.connections.values()):
             connection.abort()

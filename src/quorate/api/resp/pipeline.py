@@ -269,7 +269,6 @@ class PendingReply:
             connection.finish(self.ticket, body)
 
     def tell(self, result: Admin | Failure) -> None:
-        """Reply with the result of an admin request: its JSON document, or the failure."""
         self.fill(replies.failure(result) if isinstance(result, Failure) else replies.json(result.document))
 
     def unless_failed(self, then: Callable[[Result], None]) -> Callable[[Result | Failure], None]:

@@ -75,8 +75,6 @@ class Subscriber:
 
 
 class Subscriptions:
-    """The subscriptions of all connections of one node."""
-
     def __init__(self) -> None:
         self.subscribers: tuple[dict[bytes, dict[Subscriber, None]], ...] = ({}, {}, {})
         """The subscribers of each channel or pattern, indexed by kind."""
@@ -125,7 +123,6 @@ class Subscriptions:
                 self._globs.pop(name, None)
 
     def forget(self, subscriber: Subscriber) -> None:
-        """End all subscriptions of a connection."""
         for kind, names in enumerate(subscriber.names):
             for name in list(names):
                 self.remove(subscriber, kind, name)

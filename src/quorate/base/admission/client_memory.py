@@ -25,7 +25,6 @@ class Holder(Protocol):
 
     def give_way(self) -> None:
         """Free all memory of this connection immediately."""
-        ...
 
 
 class ClientMemory:

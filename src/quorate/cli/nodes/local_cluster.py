@@ -65,7 +65,6 @@ class LocalCluster(msgspec.Struct, frozen=True):
         ]
 
     def start_command(self, member: Member) -> list[str]:
-        """The command line of a node's process."""
         data, cluster = str(self.data_path(member)), str(self.cluster_path)
         options = ["--name", member.name, "--data", data, "--cluster", cluster, "--attached"]
         return [sys.executable, "-m", "quorate.cli.main", "start", *options]
@@ -184,7 +183,6 @@ def _refuse_orphans(path: Path) -> None:
 
 
 def _ring_version(cluster_path: Path) -> int:
-    """Return the ring version in a cluster file, or 0 if the file is missing or damaged."""
     try:
         cluster = read_cluster_file(cluster_path)
     except StartupError:

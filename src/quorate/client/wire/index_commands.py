@@ -60,13 +60,10 @@ def hits_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[str
 
 
 class Change(NamedTuple):
-    """A key that has changed."""
-
     key: str
     event: str
     """The kind of change: `set` if the key now holds a value of any type, otherwise `del` or `expired`."""
     got: Got
-    """The key's current values."""
 
 
 def feed_command(bucket: bytes, on: bool) -> Command:

@@ -25,7 +25,6 @@ class Source(Protocol):
 
     async def more(self, count: int) -> list[Item] | None:
         """The next items, at most `count` and possibly none. Returns None at the end."""
-        ...
 
 
 class Listing:

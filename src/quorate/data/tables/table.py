@@ -100,7 +100,6 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     """The table's streams, from oldest to newest. Only the newest can be enabled."""
     ttl_attribute: str = ""
     protected: bool = False
-    """True if deletion protection is on."""
     deleting: bool = False
     settles_ms: int = 0
     """The Unix time from which all nodes know that the stream was last enabled or disabled."""
@@ -125,7 +124,6 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
 
     @cached_property
     def stream(self) -> Stream | None:
-        """The enabled stream, if there is one."""
         return self.streams[-1] if self.streams and not self.streams[-1].disabled_ms else None
 
     def index(self, name: str) -> Index | None:

@@ -76,11 +76,9 @@ class Guard(Protocol):
 
     async def stops(self, inside: Session) -> bool:
         """True if the writes must not be applied, usually because an earlier attempt has applied them."""
-        ...
 
     async def note(self, inside: Session, results: Sequence[Written]) -> None:
         """Store, in the same transaction, that the writes are applied."""
-        ...
 
 
 class Cancelled(TableError):

@@ -67,7 +67,6 @@ def _chunks(bits: range) -> list[tuple[int, int]]:
 
 
 async def count(session: Session, key: Key, span: BitRange) -> int:
-    """Count the bits that are 1."""
     value = await strings.get(session, key) or b""
     total = 0
     for place, chunk in enumerate([] if span.last < span.first < 0 else _chunks(span.bits(len(value)))):

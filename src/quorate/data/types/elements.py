@@ -132,7 +132,6 @@ async def named_in(session: Session, found: Members, names: Sequence[bytes]) -> 
 async def _look_up(
     session: Session, found: Members, count: int, read: Callable[[int, int], list[Elements]]
 ) -> list[Elements]:
-    """Run `read` on `count` scattered members, in steps."""
 
     def size_of_part(part: Sequence[Elements]) -> int:
         elements = [element for member in part for element in member] if isinstance(found, PagedMembers) else []

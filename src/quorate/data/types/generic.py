@@ -31,7 +31,6 @@ from quorate.node.users.users import EVERYTHING
 
 
 async def type_of(session: Session, key: Key) -> str:
-    """Return the key's type, as Redis's TYPE names it."""
     return type_in(await session.get(key))
 
 

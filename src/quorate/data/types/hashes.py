@@ -74,7 +74,6 @@ def _change(name: bytes, field: Field | None) -> Change:
 
 
 async def items(session: Session, key: Key) -> list[tuple[bytes, bytes]]:
-    """Return all fields and their values, ordered by field."""
     return cast("list[tuple[bytes, bytes]]", await elements.read(session, key, HASH, values))
 
 

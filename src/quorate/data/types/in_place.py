@@ -100,7 +100,6 @@ class Source(Protocol):
 
     async def edit(self, found: GetResult) -> Edit | None:
         """Return the result as an edit of the target, or None if it cannot be expressed as one."""
-        ...
 
     async def result(self, found: GetResult) -> list[elements.Member]: ...
 

@@ -29,8 +29,6 @@ _LACKS_KEYS: Final = Failure("unavailable", "the transaction runs again, with th
 
 
 class Sort(NamedTuple):
-    """The options of SORT."""
-
     key_of: Callable[[bytes], Key]
     """Converts a name that a pattern has produced to its key."""
     by: bytes | None = None

@@ -144,8 +144,6 @@ async def exchange(
 
 
 class SetOptions(NamedTuple):
-    """The options of Redis's SET."""
-
     ttl_ms: int = BUCKET
     keep_ttl: bool = False
     condition: int = ALWAYS

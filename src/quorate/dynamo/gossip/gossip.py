@@ -302,7 +302,6 @@ class Gossip:
         return self._table.sums
 
     def state(self, member: int) -> MemberState | None:
-        """Return the newest known state of `member`, or None if there is none."""
         return self._table.state(member)
 
     def states(self) -> dict[int, MemberState]:

@@ -43,7 +43,6 @@ class Peers:
 
     @property
     def count(self) -> int:
-        """The number of other members."""
         return len(self._view.other_numbers)
 
     def connected(self, member: int) -> bool:
@@ -58,11 +57,9 @@ class Peers:
         return member not in self.disconnected and member not in self.detector.suspects
 
     def unusable(self) -> list[int]:
-        """Return the other members that are disconnected or suspected."""
         return [member for member in self._view.other_numbers if not self.usable(member)]
 
     def first_usable(self, members: tuple[int, ...]) -> int:
-        """Return the first usable one of `members`, or 0 if there is none."""
         return next((member for member in members if self.usable(member)), 0)
 
     def nearest_first(self, members: tuple[int, ...], rotation: int) -> list[int]:
@@ -120,7 +117,6 @@ class Peers:
         return [names.get(number, f"#{number}") for number in numbers]
 
     def failure(self, kind: FailureKind, message: str, missing: list[int]) -> Failure:
-        """Return a failure that names the `missing` replicas."""
         return Failure(kind, message, self.names(sorted(missing)))
 
     def shortage(self, message: str, missing: list[int], lagging: Container[int], spare: int) -> Failure:

@@ -103,11 +103,9 @@ class Load:
         self.observed_every = OBSERVED_UNDER_LOAD if busy else 1
 
     def get_failed(self, failure: Failure) -> Failure:
-        """Count a failed get in the metrics, and return `failure`."""
         self.measures.gets[failure.kind] += 1
         return failure
 
     def put_failed(self, failure: Failure) -> Failure:
-        """Count a failed put in the metrics, and return `failure`."""
         self.measures.puts[failure.kind] += 1
         return failure

@@ -88,7 +88,6 @@ class Forest:
         return array("Q", self._leaves[start : start + self.leaf_count])
 
     def plant(self, partition: int, leaves: array[int]) -> None:
-        """Replace all leaves of a partition."""
         assert len(leaves) == self.leaf_count, "a forest only ever has the size it was made with"
         start = partition * self.leaf_count
         self._leaves[start : start + self.leaf_count] = leaves
@@ -111,7 +110,6 @@ class Forest:
             self.plant(partition, theirs)
 
     def empty(self, partition: int) -> bool:
-        """True if all leaves of the partition are 0."""
         start = partition * self.leaf_count
         return not self.roots[partition] and self._leaves[start : start + self.leaf_count] == self._nothing
 
@@ -121,7 +119,6 @@ def _zeros(words: int) -> array[int]:
 
 
 def leaf_of(key: bytes, leaf_count: int) -> int:
-    """The leaf that a storage key is in."""
     return crc32(key) & leaf_count - 1
 
 

@@ -111,7 +111,6 @@ class Trees:
         return list(self.forests)
 
     def scheme_of(self, key: bytes) -> Scheme:
-        """The scheme of the bucket of a storage key."""
         return self.special.get(bucket_name(key[3 : 3 + key[2]]), self.default_scheme)
 
     def counts_as_absent(self, key: bytes) -> bool:

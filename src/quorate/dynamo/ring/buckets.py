@@ -202,7 +202,6 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         )
 
     def with_quorum_of(self, other: BucketSettings) -> BucketSettings:
-        """Return these settings with the n, r, w, regions and placement of `other`."""
         return msgspec.structs.replace(
             self, n=other.n, r=other.r, w=other.w, regions=other.regions, placement=other.placement
         )
@@ -314,7 +313,6 @@ def copies_for(hosts: int) -> int:
 
 
 def default_properties(hosts: int) -> BucketProperties:
-    """Return the default bucket properties of a new cluster with this many hosts."""
     return BucketTable(copies_for(hosts)).properties(DEFAULTS)
 
 

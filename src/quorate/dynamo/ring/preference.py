@@ -63,7 +63,6 @@ class PreferenceLists:
         self._replicas: dict[int, list[Replicas | None]] = {}
 
     def of(self, partition: int, n: int) -> PreferenceList:
-        """Return the preference list of `partition` for `n` replicas."""
         lists = self._lists.get(n)
         if lists is None:
             _check_count(n)

@@ -48,7 +48,6 @@ class Transition(msgspec.Struct, frozen=True):
     """The plan that is under way, and its current stage."""
 
     plan: Text
-    """The plan's id."""
     stage: Stage
     began: Count
     """The ring version at which READ_OLD began. Replicas quote it to say for which plan they have bootstrapped."""

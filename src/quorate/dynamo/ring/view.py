@@ -212,7 +212,6 @@ class ClusterView:
         return BucketView(properties, quorum, self._on_read_side(quorum), placements)
 
     def _place(self, quorum: Quorum) -> list[Placement]:
-        """Return the placement of every partition, for the buckets that have `quorum`."""
         lists, count = PreferenceLists(self.ring), self.ring.partitions
         found = [lists.of(placed_like(quorum.pinned_to, partition, count), quorum.n) for partition in range(count)]
         return [Placement(self._self_number, one.replicas, one.replicas, one.fallbacks) for one in found]
@@ -226,7 +225,6 @@ class ClusterView:
         return self._default_view if view is None else view
 
     def bucket_of(self, key: bytes) -> BucketView:
-        """Return the view of the bucket that a storage key belongs to."""
         return self.bucket(bucket_of_storage_key(key))
 
     def placement_of(self, key: bytes) -> Placement:
@@ -245,7 +243,6 @@ class ClusterView:
         return [self._on_read_side(quorum) for quorum in self.quorums if quorum.scheme == scheme]
 
     def named(self) -> dict[bytes, BucketView]:
-        """Return the buckets that have settings of their own."""
         return {name: view for name, view in self._views.items() if name != DEFAULTS}
 
     @property
@@ -255,7 +252,6 @@ class ClusterView:
 
     @property
     def has_regions(self) -> bool:
-        """True if the cluster has more than one region."""
         return False
 
     def is_near(self, member: int) -> bool:

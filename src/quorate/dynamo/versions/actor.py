@@ -129,7 +129,6 @@ class EpochCounter:
 
     @property
     def next_epoch(self) -> int:
-        """The epoch of the next new actor."""
         return self._next
 
     @property

@@ -89,8 +89,6 @@ def _start(batch: PutBatch, written: bool) -> None:
 
 
 class PutBatches:
-    """Collects the puts of a commit."""
-
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._commits = node.storage.commits

@@ -53,7 +53,6 @@ class LoneWrites:
         self.on_lone_write: Callable[[], None] = lambda: None
 
     def neighbours(self) -> tuple[int, ...]:
-        """The other members of this region."""
         return tuple(filter(self._view.is_near, self._view.other_numbers))
 
     def to_ask(self) -> list[int]:

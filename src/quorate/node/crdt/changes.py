@@ -202,7 +202,6 @@ def continued_time(change: Change) -> int:
 
 
 def content_type_in(change: Change) -> str:
-    """The content type of the string that an `EXCHANGE` writes."""
     return change.name[1:].decode(errors="replace")[:CONTENT_TYPE_BYTES_MAX]
 
 

@@ -128,7 +128,6 @@ def index_of_name(elements: Elements, name: bytes) -> int:
 
 
 def elements_of(elements: Elements, name: bytes) -> Elements:
-    """The concurrent versions of the element `name`."""
     at = index_of_name(elements, name)
     end = at
     while end < len(elements) and elements[end].name == name:
@@ -169,7 +168,6 @@ def value_of(elements: Sequence[Element]) -> ElementValue:
 
 
 def greatest_bytes(values: Sequence[bytes]) -> bytes:
-    """The bytewise maximum of `values`."""
     first, *others = values
     for other in others:
         if other != first:

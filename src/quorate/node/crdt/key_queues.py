@@ -93,8 +93,6 @@ class WaitingRequest:
 
 
 class KeyQueues:
-    """The queues of all keys that this node is writing."""
-
     def __init__(
         self,
         parts: Parts,

@@ -98,7 +98,6 @@ def differences(mine: Elements, theirs: Elements) -> tuple[list[Element], list[E
 
 
 def _changed(elements: Elements, lost: list[Element], gained: list[Element]) -> Elements:
-    """`elements` without `lost` and with `gained`, in order."""
     if len(lost) + len(gained) > len(elements) // _FEW:
         gone = set(lost)
         return tuple(sorted([element for element in elements if element not in gone] + gained, key=place_of))

@@ -127,7 +127,6 @@ class PendingWrite:
         """The removals that go on without enough replicas. Each must find its target here (`node.crdt.removals`)."""
 
     def _merged(self, found: Previous, others: list[Record]) -> Previous:
-        """The local record `found`, merged with the records `others`."""
         record, marker, digest = found
         for other in others:
             if record is None or not remembers(marker, record.clock, other.clock):

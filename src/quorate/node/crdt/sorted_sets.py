@@ -72,7 +72,6 @@ class SortedSet:
         return new
 
     def entries(self) -> list[Entry]:
-        """All members, sorted by name."""
         return _entries(self.elements)
 
     def score(self, member: bytes) -> float | None:

@@ -105,7 +105,6 @@ def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
 
 
 def _size_of(name: bytes, value: StoredValue) -> int:
-    """The approximate size of an element in bytes."""
     return len(name) + _ELEMENT_BYTES + (len(value) if isinstance(value, bytes) else 0)
 
 
@@ -285,7 +284,6 @@ class ElementWrite:
         return without_reset_increments(tuple(elements), self.event.resets)
 
     def _value(self, elements: list[Element]) -> ElementValue:
-        """The value that readers see in the versions of one element, or None if there are none."""
         counted = self._counted(elements)
         return read.value_of(counted) if counted else None
 

@@ -98,7 +98,6 @@ def is_boundary(element: Element) -> bool:
 
 
 def holds_values(record: Record) -> bool:
-    """True if `record` holds any value, even an expired one."""
     return has_names(record.elements) or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
 
 
@@ -108,7 +107,6 @@ def lives(record: Record, now_ms: int) -> bool:
 
 
 def has_expired(record: Record, now_ms: int) -> bool:
-    """True if `record` holds values, and all of them have expired."""
     return not lives(record, now_ms) and holds_values(record)
 
 

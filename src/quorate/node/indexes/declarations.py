@@ -20,7 +20,6 @@ from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import Bucket, Hash
 
 INDEXES_MAX: Final = 32
-"""The limit on the indexes of one bucket."""
 INDEXED_BUCKETS_MAX: Final = 10_000
 NAME_CHARACTERS_MAX: Final = 255
 ATTRIBUTES_MAX: Final = 8

@@ -13,13 +13,19 @@ other rows (`feed_list`).
 
 Invariant: every write updates the rows of its bucket's builds, or rewinds their background scan (`backfill`) to its
 key.
+
+A replica remembers the entries that it has removed in the last few seconds. One page of a query can take several
+requests, and a write may move a key's entry into the range that was already listed. So a later request also returns the
+entries that were removed since the first one (`data.indexes.Walk`).
 """
 
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from heapq import merge
+from itertools import takewhile
 from struct import Struct
 from typing import Final
 
@@ -37,14 +43,13 @@ from quorate.base.keyspace import (
 )
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SLOTS
 from quorate.base.node_ports import Ports
-from quorate.base.ports import Space, Witness, WriteOperation
+from quorate.base.ports import Clock, Space, Witness, WriteOperation
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.node.consensus.registers import pending_in
 from quorate.node.indexes.builds import BUILD_BYTES, STATES, Build, new_number, state_key
 from quorate.node.indexes.declarations import Index
 from quorate.node.indexes.feed_list import Feed
 from quorate.node.indexes.queries import TERM_BYTES_MAX, Entry, IndexRange
-from quorate.node.indexes.removals import Removals
 from quorate.node.indexes.terms import possible_terms
 from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
@@ -59,6 +64,9 @@ LOOKED_AT_BYTES_MAX: Final = MIB
 """One listing of entries examines at most this many rows and bytes."""
 _ENTRY: Final = Struct(">HH")
 _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
+KEPT_BYTES_MAX: Final = 4 * MIB
+_ENTRY_BYTES: Final = 200
+"""Estimated memory of a remembered entry, in addition to the length of its key."""
 
 
 class IndexEntries:
@@ -262,3 +270,31 @@ class IndexEntries:
             if partition in partitions:
                 entries.append((place[:term_bytes], place[term_bytes:]))
         return entries, b""
+
+
+class Removals:
+    """The latest removed rows of all of a node's indexes."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._rows: deque[tuple[float, bytes, bytes]] = deque()
+        """(monotonic time, key, value) of each row, oldest first."""
+        self._bytes = 0
+        self._complete_since_ms = clock.monotonic_ms()
+
+    def add(self, row: bytes, value: bytes) -> None:
+        self._rows.append((self._clock.monotonic_ms(), row, value))
+        self._bytes += _ENTRY_BYTES + len(row)
+        while self._bytes > KEPT_BYTES_MAX:
+            self._complete_since_ms, oldest, _ = self._rows.popleft()
+            self._bytes -= _ENTRY_BYTES + len(oldest)
+
+    def reaches_back(self, age_ms: int) -> bool:
+        """True if every removal of the last `age_ms` is remembered."""
+        return self._clock.monotonic_ms() - age_ms > self._complete_since_ms
+
+    def between(self, begin: bytes, end: bytes, age_ms: int) -> list[tuple[bytes, bytes]]:
+        """The rows with begin ≤ key < end that were removed in the last `age_ms`, in no order."""
+        since_ms = self._clock.monotonic_ms() - age_ms
+        recent = takewhile(lambda removal: removal[0] >= since_ms, reversed(self._rows))
+        return [(row, value) for _, row, value in recent if begin <= row < end]

@@ -33,7 +33,7 @@ RING_DELAY_MS: Final = 20
 SPARE_ENTRIES: Final = 16
 """Each member is asked for this many entries beyond its proportional share of a page."""
 REMOVALS_LEVEL: Final = 10
-"""The cluster's feature level from which replicas can also list recently removed entries (`removals`)."""
+"""The cluster's feature level from which replicas can also list recently removed entries (`entries`)."""
 PRUNED_MAX: Final = 256
 """Maximum entries in a reply if the replica also checks them for expired keys, which costs one read each."""
 BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"

@@ -40,7 +40,7 @@ class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
     span: IndexRange
     limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
     removed_ms: Count = 0
-    """Also list the entries removed up to this long ago (`removals`). Always 0 while older releases may be running."""
+    """Also list the entries removed up to this long ago (`entries`). Always 0 while older releases may be running."""
 
     replies = (IndexReply,)
 

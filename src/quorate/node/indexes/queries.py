@@ -39,7 +39,6 @@ class IndexRange(msgspec.Struct, frozen=True, array_like=True):
 class EntriesRequest(msgspec.Struct, frozen=True):
     bucket: bytes
     index: int
-    """The id of the index."""
     span: IndexRange
     limit: int
     slot: int | None = None

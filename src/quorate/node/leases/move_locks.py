@@ -78,7 +78,6 @@ _NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
 
 
 def is_lock_request(request: object) -> bool:
-    """True if `request` acquires or releases a move lock."""
     if not isinstance(request, PutRequest) or not request.changes:
         return False
     return LOCK_SOURCE <= request.changes[0].action <= RELEASE
@@ -163,8 +162,6 @@ class _Lock:
 
 
 class MoveLocks:
-    """The move locks on the keys that this node coordinates."""
-
     def __init__(self, first_region: FirstRegion) -> None:
         self._first_region = first_region
         self._node = first_region.grantor.node

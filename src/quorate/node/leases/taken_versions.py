@@ -45,7 +45,6 @@ def shows_increments(event: ElementEvent) -> bool:
 def versions_removed(
     event: ElementEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]
 ) -> Iterator[VersionRange]:
-    """The versions of the members that these changes remove."""
     for change, outcome in zip(changes, outcomes, strict=True):
         if change.action == REMOVE and outcome:
             yield from _versions_of(event, elements_of(event.found.elements, change.name))

@@ -23,7 +23,6 @@ from quorate.net.messages import PeerReply, PeerRequest
 SCAN_KEYS_MAX: Final = 10_000
 """Maximum number of keys that one `Scan` may ask for."""
 SCAN_PARTITIONS_MAX: Final = 64
-"""Maximum number of partitions in one `Scan`."""
 
 
 class ScanPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):

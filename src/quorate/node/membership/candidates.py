@@ -108,7 +108,6 @@ class Candidates:
         return found
 
     def rows(self) -> list[dict[str, Any]]:
-        """Return the candidates as rows for `quorate members`."""
         now_ms = self._ports.clock.monotonic_ms()
         fields = ("name", "id", "host", "zone", "weight", "peer_address", "client_address")
         return [
@@ -196,7 +195,6 @@ def malformed(message: Candidacy) -> str:
 
 
 def as_member(candidate: Candidacy, number: int) -> Member:
-    """Return the ring entry that the candidate gets as member `number`."""
     return Member(
         number=number,
         id=candidate.id,

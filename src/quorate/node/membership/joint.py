@@ -127,7 +127,6 @@ class JointPlacements:
         )
 
     def of(self, partition: int, scheme: Scheme) -> JointPlacement:
-        """Return the placement of `partition` for buckets with this scheme."""
         made = self._made.get(scheme)
         if made is None:
             made = self._made[scheme] = [None] * self.ring.partitions

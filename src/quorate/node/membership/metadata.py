@@ -71,7 +71,6 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     secrets: Annotated[list[ClusterSecret], msgspec.Meta(max_length=ACCEPTED_MAX)] = []
     """The secrets that members accept, oldest first. There are two during a rotation."""
     users: Annotated[dict[Text, User], msgspec.Meta(max_length=USERS_MAX)] = {}
-    """The users, by name."""
     raised_level: Small | msgspec.UnsetType = msgspec.UNSET
     """The feature level (`base.feature_level`). Rings stored by old releases lack it, which means `FIRST_LEVEL`."""
     from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
@@ -123,7 +122,6 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
 
     @property
     def level(self) -> int:
-        """The cluster's feature level."""
         return FIRST_LEVEL if self.raised_level is msgspec.UNSET else self.raised_level
 
     def at_level(self, level: int) -> ClusterMetadata:

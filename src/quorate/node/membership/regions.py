@@ -44,7 +44,6 @@ def members_by_region(members: Sequence[Member]) -> dict[str, list[Member]]:
 
 
 def sizes_of(side: Ring | Side) -> dict[str, int]:
-    """Return the number of members in each region, in the side's order of regions."""
     members = members_by_region(side.members)
     return {region: len(members[region]) for region in {**owners_by_region(side), **members} if region in members}
 
@@ -88,12 +87,10 @@ def tokens_by_member(side: Ring | Side) -> Counter[int]:
 
 
 def nodes_of_largest(members: Sequence[Member]) -> int:
-    """Return the number of nodes in the largest region."""
     return max(map(len, members_by_region(members).values()))
 
 
 def check_regions(members: Sequence[Member]) -> None:
-    """Raise `CallerError` if there are too many regions."""
     count = len(members_by_region(members))
     if count > REGIONS_MAX:
         raise CallerError(f"a cluster has at most {REGIONS_MAX} regions; this would be {count}")
@@ -213,5 +210,4 @@ class RegionalLists:
 
 
 def shown_region(region: str) -> str:
-    """Return a region's name for use in messages."""
     return region or "the region without a name"

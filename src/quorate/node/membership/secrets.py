@@ -32,7 +32,6 @@ class ClusterSecret(msgspec.Struct, frozen=True):
     """A cluster secret, with the membership key that belongs to it."""
 
     secret: Reason
-    """The cluster secret, as it appears in a node's configuration."""
     membership_key: Text
     """The membership key, in hexadecimal digits."""
 
@@ -46,7 +45,6 @@ class ClusterSecret(msgspec.Struct, frozen=True):
 
 
 def id_of_key(key: str) -> str:
-    """Return the id of the node that has this public key."""
     return hashlib.sha256(f"quorate node {key}".encode()).hexdigest()[:_ID_DIGITS]
 
 

@@ -97,7 +97,6 @@ class NewTree(Protocol):
 
         `reply` is called in a later iteration of the event loop, with "" or the reason for a failure.
         """
-        ...
 
 
 class Builder(Protocol):
@@ -107,13 +106,10 @@ class Builder(Protocol):
 
     def begin(self, key: bytes, clock: VersionVector, time: int) -> NewTree:
         """Start a tree for the storage key `key`, which was just read with this clock and HLC time."""
-        ...
 
     def discard(self, key: bytes, refused: Adoption) -> None:
         """Let the next tree reuse the dot of a tree whose write was refused. A new actor would lengthen the key's
         clock."""
-        ...
 
     def keep(self, pages: PageSet) -> None:
         """Protect the trees that a reader of `pages` uses from garbage collection for a few more seconds."""
-        ...

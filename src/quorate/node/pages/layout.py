@@ -78,7 +78,6 @@ def _trees_of(elements: Elements) -> list[Paged]:
 
 
 def roots_of(elements: Elements) -> list[bytes]:
-    """The roots of all trees that `elements` refer to."""
     return [root for paged in _trees_of(elements) for root in (paged.root, paged.order[:ID_BYTES]) if root]
 
 

@@ -34,7 +34,6 @@ Find = Callable[[bytes], bytes | None]
 
 
 def log_prefix(key: bytes) -> bytes:
-    """The prefix of all log entries of the storage key `key`."""
     return LOGS + len(key).to_bytes(2, "big") + key
 
 

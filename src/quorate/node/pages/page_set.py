@@ -108,7 +108,6 @@ def patched(encoded: bytes, edits: list[Edit]) -> bytes:
 
 
 def _array_header(count: int) -> bytes:
-    """The MessagePack header of an array with `count` items."""
     if count < 16:
         return _BYTES[0x90 + count]
     return b"\xdc" + count.to_bytes(2, "big") if count < 1 << 16 else b"\xdd" + count.to_bytes(4, "big")

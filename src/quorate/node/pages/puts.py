@@ -188,6 +188,5 @@ def with_trees_of(partial_record: Record, record: Record) -> Record:
 
 
 def with_members(record: Record, members: Elements) -> Record:
-    """`record` with `members` in place of its members and its reset trees."""
     others = [element for element in reset_trees.without_trees(record.elements) if not can_be_paged(element.name)]
     return Record(record.clock, record.siblings, layout.joined(others, members))

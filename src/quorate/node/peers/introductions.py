@@ -27,8 +27,6 @@ RETRY_DELAY_MS: Final = 50.0
 
 
 class Introductions:
-    """Exchanges introductions with each peer that connects."""
-
     def __init__(
         self, node: NodeContext, state: Callable[[], StoreState], on_introduced: Callable[[int], None]
     ) -> None:

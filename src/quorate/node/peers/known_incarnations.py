@@ -173,7 +173,6 @@ class Incarnations:
 
     @property
     def incarnation(self) -> int:
-        """This store's current incarnation."""
         return self._incarnations[-1]
 
     def start(self) -> None:

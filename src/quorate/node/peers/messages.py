@@ -35,7 +35,6 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     keeps_hints_for: Numbers = []
     """The members for which the node holds hints."""
     ring_version: Count = 0
-    """The version of the ring that the node uses."""
     wall_ms: Count = 0
     """The node's wall clock. Quorate 0.10 ignores this field, and does not send it."""
 

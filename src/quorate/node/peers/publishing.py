@@ -30,7 +30,6 @@ class Publishing:
         node.peers.dispatch.register({Published: self._on_published})
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
-        """Send a message to all other nodes."""
         transport = self._ports.transport
         published = Published(channel, message, sharded)
         for member in self._view.other_numbers:

@@ -170,7 +170,6 @@ def _may_lack_parts(request: PutRequest) -> bool:
 
 
 def _holds_elements(record: Record | None) -> bool:
-    """True if `record` holds a counter or a collection."""
     return record is not None and has_names(record.elements)
 
 

@@ -95,8 +95,6 @@ class Compactions(Protocol):
 
     def request(self) -> None:
         """Begin to compact everything that is stored now, in the background."""
-        ...
 
     def progress(self) -> dict[str, Any]:
         """The `state` of the last request (idle, compacting, done or failed), and its figures."""
-        ...

@@ -54,4 +54,3 @@ class LocalControl(Protocol):
 
     def act(self, node: str, action: LocalAction, reply: Callable[[LocalNodes | LocalRefusal], None]) -> None:
         """Apply `action` to a node, and reply with the new states of all nodes."""
-        ...

@@ -64,7 +64,6 @@ class Repair:
             reply(self.document())
 
     def document(self) -> dict[str, Any]:
-        """The progress of the repair, as a JSON document."""
         end_ms = self._ports.clock.monotonic_ms() if self._state in RUNNING else self._ended_ms
         return {
             "state": self._state,

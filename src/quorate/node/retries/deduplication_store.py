@@ -68,7 +68,6 @@ class DeduplicationStore:
             self.on_key_in_doubt()
 
     def add(self, key: bytes, entries: list[DeduplicationEntry]) -> None:
-        """Store entries that another node has sent."""
         self._queue(key, entries)
         self._commits.wait(False, no_waiter, None)
 

@@ -49,8 +49,6 @@ def number_of(stamp: int) -> int:
 
 
 class CollectionStamps:
-    """The stamps of one store, by partition."""
-
     def __init__(self, stored: Mapping[int, Stamps]) -> None:
         self.stamps = dict(stored)
         """Maps a partition to its (confirmed, collected) stamps. Partitions without stamps are absent."""

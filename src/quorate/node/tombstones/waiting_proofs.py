@@ -93,7 +93,6 @@ class WaitingProofs:
         return bool(self._proofs) and self._proofs[0].due_ms <= now_ms
 
     def take(self) -> Proof:
-        """Remove and return the oldest proof."""
         proof = self._proofs.popleft()
         for partition in proof.partitions:
             del self._by_partition[partition][0]

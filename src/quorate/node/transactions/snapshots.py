@@ -56,13 +56,11 @@ class Snapshot(Protocol):
 
     async def entries(self, start: Place) -> tuple[list[Entry], Place | None] | Failure:
         """Return the next live keys, perhaps none, and the position to continue at. The position is None at the end."""
-        ...
 
     async def entry(self, key: bytes) -> Entry | Failure: ...
 
     async def fetch_pages(self, missing: PagesMissing) -> Failure | None:
         """Fetch at least one of the missing pages (parts of a large collection) into `missing.pages`."""
-        ...
 
 
 class Snapshots(Protocol):
@@ -70,14 +68,11 @@ class Snapshots(Protocol):
 
     async def open(self, bucket: bytes) -> int | Failure:
         """Open a snapshot and return its id, or 0 if the bucket is always writable and so has no snapshots."""
-        ...
 
     def find(self, bucket: bytes, number: int) -> Snapshot | None:
         """Return an open snapshot and renew its lease, or None if it has ended."""
-        ...
 
     def close(self, bucket: bytes, number: int) -> None: ...
 
     async def may_have_traces(self, bucket: bytes) -> bool:
         """False if no transaction has ever written a key of this bucket together with another key."""
-        ...

@@ -43,7 +43,6 @@ class Withheld:
         self.given_up = given_up and not self._ports.options.accept_partial_transactions
 
     def holds(self, key: bytes) -> bool:
-        """True if the record or hint with this storage key is withheld."""
         if not self.given_up:
             return False
         bucket = bucket_of_storage_key(key)

@@ -336,7 +336,7 @@ def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None)
 
     Raises `NewerFormat` if a part has data that this version would leave out.
     """
-    from quorate.adapters.storage.rocksdb_families import refuse_unknown_families  # noqa: PLC0415 - loads RocksDB
+    from quorate.adapters.storage.rocksdb_open import refuse_unknown_families  # noqa: PLC0415 - loads RocksDB
 
     for node, part in list(backup.parts.items()):
         store = backup.store_of(node)

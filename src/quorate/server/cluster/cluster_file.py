@@ -110,7 +110,6 @@ class ClusterFile(msgspec.Struct, frozen=True):
         return _decode(bytes.fromhex(self.decided))
 
     def first_metadata(self) -> ClusterMetadata:
-        """The metadata of a new cluster, without its level."""
         defaults = BucketSettings(conflicts=self.conflicts or None, placement=self.placement or None)
         buckets = BucketTable(copies_for(hosts_of(self.ring.members)), defaults)
         redis = RedisSettings(as_redis=True) if self.as_redis else msgspec.UNSET

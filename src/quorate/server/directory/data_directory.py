@@ -358,8 +358,7 @@ def _refuse_newer_document(path: Path) -> None:
 def _refuse_newer_store(path: Path) -> None:
     if path.is_dir():
         # This import is late, so that RocksDB is loaded only if there is a store.
-        from quorate.adapters.storage.rocksdb_families import refuse_unknown_families  # noqa: PLC0415
-        from quorate.adapters.storage.rocksdb_open import DATABASE_NAME  # noqa: PLC0415
+        from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, refuse_unknown_families  # noqa: PLC0415
 
         refuse_newer_marker(path)
         refuse_unknown_families(path / DATABASE_NAME)

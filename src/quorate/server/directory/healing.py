@@ -21,10 +21,16 @@ from typing import Final
 from quorate.adapters.storage.directory_check import broken_files, put_back
 from quorate.adapters.storage.failures import open_error
 from quorate.adapters.storage.log_sync import Deliver
-from quorate.adapters.storage.lost_writes import LOST_WRITES_NAME
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
-from quorate.adapters.storage.salvage import DAMAGED_NAME, kept_gaps, prepare, refuse_cutting_log, salvage
+from quorate.adapters.storage.salvage import (
+    DAMAGED_NAME,
+    LOST_WRITES_NAME,
+    kept_gaps,
+    prepare,
+    refuse_cutting_log,
+    salvage,
+)
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.base.errors import DamagedStore, StartupError, StorageError
 from quorate.base.ports import Space

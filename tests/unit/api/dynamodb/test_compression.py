@@ -7,7 +7,7 @@ import zlib
 
 import pytest
 
-from quorate.api.dynamodb.compression import decompressed
+from quorate.api.dynamodb.decoding import decompressed
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.limits import REQUEST_BYTES_MAX
 

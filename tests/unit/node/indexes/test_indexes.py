@@ -17,7 +17,7 @@ from quorate.base.steps import Wait
 from quorate.data import paged_reads
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.indexes import lookup, removals
+from quorate.node.indexes import entries, lookup
 from quorate.node.indexes.builds import STATES
 from quorate.node.requests import PutRequest
 from quorate.node.store import MembershipChange
@@ -126,7 +126,7 @@ def test_a_key_that_moves_backwards_between_two_listings_is_not_lost(
     monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
     """If the replicas have forgotten where the key was, the page ends before its second listing."""
-    monkeypatch.setattr(removals, "KEPT_BYTES_MAX", remembered_bytes)
+    monkeypatch.setattr(entries, "KEPT_BYTES_MAX", remembered_bytes)
     monkeypatch.setattr(lookup, "SPARE_ENTRIES", -98)  # Each listing has at most three entries.
     cluster = MembershipCluster(3)
     create(cluster)

@@ -63,7 +63,6 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
 
 
 def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:
-    """Unsubscribe from the given channels, or from all of this kind if none are given."""
     subscriber = connection.subscriber or Subscriber(connection)
     form, confirmations = _confirmation(connection, arguments[0]), []
     for name in arguments[1:] or list(subscriber.names[kind]):

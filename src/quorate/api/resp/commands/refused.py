@@ -21,7 +21,6 @@ REASONS = {name.encode(): reason for reason, names in _GROUPS.items() for name i
 
 
 def refusal(name: bytes) -> bytes:
-    """Return the error reply for an unknown or unsupported command."""
     reason = REASONS.get(name.upper())
     if reason is None:
         return replies.error("ERR", f"unknown command '{replies.shown(name)}'; COMMAND LIST shows what there is")

@@ -26,8 +26,6 @@ _PUBLISHING: Final = (b"PUBLISH", b"SPUBLISH")
 
 
 class ScriptCalls:
-    """Runs the commands of one run of a script."""
-
     def __init__(self, call: Call, read_only: bool, lookahead: Lookahead) -> None:
         self._call = call
         self._lookahead = lookahead

@@ -335,7 +335,6 @@ class RingDecisions:
         return Failure("unavailable", f"nothing was changed: {text}")
 
     def _announce(self) -> None:
-        """Send the newest ring to all connected members."""
         for member in self._view.other_numbers:
             self._rings.tell(member)
 

@@ -50,8 +50,6 @@ Outgoing = tuple[int, Prepare | Accept]
 
 
 class End(IntEnum):
-    """How an attempt ended."""
-
     DECIDED = 0
     """`Outcome.ring` was decided. It may be another proposer's value."""
     OUTBID = 1
@@ -105,7 +103,6 @@ class Proposer:
         self._highest = ballot
 
     def start(self) -> list[Outgoing]:
-        """Return the first messages to send."""
         messages: list[Outgoing] = [
             (voter, self._question(None)) for voter in self.base.voters if voter != self.ballot.member
         ]

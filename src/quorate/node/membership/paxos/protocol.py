@@ -196,7 +196,6 @@ Reply = Promise | Assent | Refusal
 
 
 def majority(voters: Sequence[int]) -> int:
-    """Return the size of a majority of `voters`."""
     return len(voters) // 2 + 1
 
 

@@ -65,7 +65,6 @@ class Plan(msgspec.Struct, frozen=True):
     id: str
     kind: Kind
     version: int
-    """The ring version that the plan is based on."""
     after: Side
     stopped: list[int]
     moves: list[Move]

@@ -80,7 +80,6 @@ class Progress:
         ask(self._peers, view.other_numbers, lambda number: StatusRequest(number, timeout_ms), timeout_ms, done)
 
     def report(self) -> dict[str, Any]:
-        """Return this node's bootstrap progress in the current plan."""
         return self._plan_bootstrap.report()
 
     def _row(self, member: Member, report: dict[str, Any] | None, newcomer: bool) -> dict[str, Any]:

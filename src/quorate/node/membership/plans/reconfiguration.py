@@ -332,7 +332,6 @@ class Reconfiguration:
         return [as_member(found, last_number + place) for place, found in enumerate(candidates, start=1)]
 
     def _members_meant(self, change: MembershipChange) -> list[int]:
-        """Return the numbers of the members that `change` names."""
         if change.region is None:
             return self._members_called(change.node)
         return [member.number for member in members_in(self._view.ring.members, change.region)]

@@ -25,7 +25,6 @@ LONG_AGO_MS = 1
 
 
 def check_steady(ring: StagedRing) -> None:
-    """Raise `CallerError` if a plan is under way."""
     if ring.transition is not None:
         raise CallerError(f"plan {ring.transition.plan} is under way: wait until it has finished, or abort it first")
 

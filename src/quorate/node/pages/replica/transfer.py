@@ -220,7 +220,6 @@ class PageTransfer:
         return bool(others) and all(map(self._peers.usable, others))
 
     def _sources(self, key: bytes, first: int) -> list[int]:
-        """The connected members that may have pages of `key`, beginning with `first`."""
         placement = self._view.placement_of(key)
         members = dict.fromkeys([first, *self._peers.in_order(placement.read_replicas), *placement.all_replicas])
         return [one for one in members if one and one != self._ports.number and self._peers.connected(one)]

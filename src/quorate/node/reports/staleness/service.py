@@ -80,7 +80,6 @@ class Staleness:
             run(self._work(), lambda done: None)
 
     async def _work(self) -> None:
-        """Answer the waiting requests one after the other."""
         while self._waiting:
             bucket, reply = self._waiting.pop(0)
             reply(await self._answer(bucket))

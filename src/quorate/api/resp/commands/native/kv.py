@@ -103,7 +103,6 @@ class PendingKvPut(PendingReply):
 
 
 def got(result: GetResult) -> bytes:
-    """Encode the reply to KV.GET."""
     token = context_token(result.context)
     siblings = result.siblings or siblings_of(result)
     if len(siblings) == 1:
