@@ -21,6 +21,7 @@ COPY key key junk
 RENAME key key
 RENAME key key
 RENAME key
+PEXPIRE key 9223372036854770000
 TYPE key
 TYPE key
 EXPIRE key lifetime

@@ -25,7 +25,7 @@ REPLY_ON: Final = b"\0on"
 _REPLY_OFF: Final = b"\0off"
 _REPLY_SKIP: Final = b"\0skip"
 REPLY_MODES: Final = {b"ON": REPLY_ON + OK, b"OFF": _REPLY_OFF, b"SKIP": _REPLY_SKIP}
-_MESSAGE: Final = re.compile(rb"[*>][34]\r\n\$[78]\r\n[ps]?message\r\n|>2\r\n\$(10\r\ninvalidate|21\r\ntracking-)")
+_MESSAGE: Final = re.compile(rb"[*>][2-4]\r\n\$\d+\r\n([ps]?(message|(un)?subscribe)\r\n|invalidate\r\n|tracking-)")
 _NULL_RESP2: Final = b"$-1\r\n"
 _NULL_RESP3: Final = b"_\r\n"
 _NULL_ARRAY_RESP2: Final = b"*-1\r\n"
@@ -211,7 +211,7 @@ class Muting:
         self._mode = REPLY_ON
 
     def audible(self, bodies: list[bytes], is_subscribed: bool) -> bytes:
-        """Join the replies that the client wants. It always gets published messages."""
+        """Join the replies that the client wants. It always gets messages, and confirmations of subscriptions."""
         kept = []
         for body in bodies:
             if body.startswith(REPLY_ON):

@@ -94,7 +94,7 @@ def _document_of(kind: bytes, elements: Elements) -> Divided[Any]:
             listed += [_json_value(name if kind == SET else value) for name, value in members]
         else:
             named.update({_text(name): _json_value(value) for name, value in members})
-        for name in {one.name for one in elements[begin:end] if type(one.value) is Expiry}:
+        for name in dict.fromkeys([one.name for one in elements[begin:end] if type(one.value) is Expiry]):
             if expiry_ms := fields.expiry_of(elements_of(elements, name)):
                 named[_text(name[1:])] = {"value": named[_text(name[1:])], _EXPIRES: expiry_ms}
         begin = end

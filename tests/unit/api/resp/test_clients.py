@@ -73,7 +73,7 @@ def test_kill_closes_the_clients_that_match_all_filters():
         ("CLIENT REPLY OFF; INCR n; NONSENSE; CLIENT REPLY SKIP; INCR n; CLIENT REPLY ON; INCR n", [b"OK", 3]),
         ("INCR n; CLIENT REPLY SKIP; INCR n; INCR n", [1, 3]),
         ("CLIENT REPLY OFF; MULTI; INCR n; INCR n; EXEC; RESET; INCR n", [b"RESET", 3]),
-        ("CLIENT REPLY OFF; SUBSCRIBE news", []),
+        ("CLIENT REPLY OFF; SUBSCRIBE news", [[b"subscribe", b"news", 1]]),
     ],
 )
 def test_muted_commands_run_without_a_reply(lines, replies):
@@ -81,7 +81,7 @@ def test_muted_commands_run_without_a_reply(lines, replies):
     client = clients.client()
     assert client.together(*[tuple(line.split()) for line in lines.split(";")]) == replies
     clients.client().call("PUBLISH", "news", "hello")
-    assert client.replies() == ([] if replies else [[b"message", b"news", b"hello"]])
+    assert client.replies() == [[b"message", b"news", b"hello"]] * ("SUBSCRIBE" in lines)
     assert client.connection.held_bytes == 0
 
 

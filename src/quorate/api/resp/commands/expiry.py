@@ -76,6 +76,8 @@ def _expire(unit_ms: int, absolute: bool) -> DataCommand:
         key, conditions = call.key(arguments[1]), _conditions(arguments[3:])
         amount = integer(arguments[2], "the TTL", -most, most, beyond=invalid_time(arguments[0]))
         expiry_ms = unit_ms * amount + (0 if absolute else call.now_ms())
+        if expiry_ms > INTEGER_MAX:
+            raise CallerError(invalid_time(arguments[0]))
         return replies.integer(await expiry.expire_at(call, key, expiry_ms, conditions))
 
     return run
@@ -85,7 +87,7 @@ def _conditions(options: list[bytes]) -> int:
     given = {option.upper() for option in options}
     unknown = [option for option in options if option.upper() not in _CONDITIONS]
     if unknown:
-        raise CallerError(f"Unsupported option {unknown[0][:32].decode('latin-1')}; there are: NX, XX, GT, LT")
+        raise CallerError(f"Unsupported option {unknown[0][:32].decode('latin-1')}")
     if b"NX" in given and len(given) > 1:
         raise CallerError("NX and XX, GT or LT options at the same time are not compatible")
     if b"GT" in given and b"LT" in given:

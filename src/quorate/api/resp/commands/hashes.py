@@ -37,7 +37,7 @@ _CONDITIONS: Final[dict[bytes, Callable[[int, int], bool]]] = {
 async def hset(call: Call, arguments: list[bytes]) -> bytes:
     if len(arguments) % 2:
         name = arguments[0].decode().lower()
-        raise CallerError(f"wrong number of arguments for '{name}' command: each field needs a value")
+        raise CallerError(f"wrong number of arguments for '{name}' command")
     fields = zip(arguments[2::2], arguments[3::2])  # noqa: B905 - checked above, and `strict` is slow
     return replies.integer(await hashes.assign(call, call.key(arguments[1]), fields))
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.api.arguments import NOT_AN_INTEGER
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
@@ -29,7 +30,7 @@ def _evaluate(name: str, read_only: bool) -> DataCommand:
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         scripts = call.connection.server.scripts
-        count = integer_amount(arguments[2])
+        count = integer_amount(arguments[2], "Bad number of keys provided" if is_function else NOT_AN_INTEGER)
         if count < 0:
             raise CallerError("Number of keys can't be negative")
         if count > len(arguments) - 3:

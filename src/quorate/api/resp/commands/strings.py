@@ -94,14 +94,14 @@ def _setex(unit_ms: int, unit: str) -> DataCommand:
 async def mset(call: Call, arguments: list[bytes]) -> bytes:
     """MSET key value [key value …]. If a key is named twice, its last value wins."""
     if len(arguments) % 2 == 0:
-        raise CallerError("wrong number of arguments for 'mset' command: each key needs a value")
+        raise CallerError("wrong number of arguments for 'mset' command")
     await strings.put_many(call, dict(zip(map(call.key, arguments[1::2]), arguments[2::2], strict=True)))
     return replies.OK
 
 
 async def msetnx(call: Call, arguments: list[bytes]) -> bytes:
     if len(arguments) % 2 == 0:
-        raise CallerError("wrong number of arguments for 'msetnx' command: each key needs a value")
+        raise CallerError("wrong number of arguments for 'msetnx' command")
     values = dict(zip(map(call.key, arguments[1::2]), arguments[2::2], strict=True))
     return replies.integer(await strings.put_many_if_absent(call, values))
 

@@ -1,7 +1,7 @@
 -- The libraries cjson and cmsgpack, with the functions and settings that they have in Redis. `codecs.py` does the work.
 
 local convert = ...
-local error, type, tonumber, select, unpack, floor = error, type, tonumber, select, unpack, math.floor
+local error, type, tonumber, select, floor = error, type, tonumber, select, math.floor
 
 local DEPTH_MAX = 1000
 local null = newproxy(false)
@@ -13,12 +13,6 @@ local DEFAULTS = {
 }
 local settings = DEFAULTS
 
--- Python returns an error message, or a table with the number of results and then the results.
-local function results(found)
-  if type(found) == "string" then error(found, 0) end
-  return unpack(found, 2, found[1] + 1)
-end
-
 local function text_of(value, name)
   if type(value) == "string" or type(value) == "number" then return value .. "" end
   error("bad argument #1 to '" .. name .. "' (string expected, got " .. type(value) .. ")", 3)
@@ -28,12 +22,12 @@ local cjson = {
   null = null,
   encode = function(value)
     local depth, digits = settings.encode_max_depth, settings.encode_number_precision
-    return results(convert("to_json", value, depth, digits, settings.encode_invalid_numbers))
+    return convert("to_json", value, depth, digits, settings.encode_invalid_numbers)
   end,
   decode = function(text)
     text = text_of(text, "decode")
     local number = #text < 100 and tonumber(text)  -- Like cjson, this accepts 007, 0x10 and nan.
-    return number or results(convert("from_json", text, settings.decode_max_depth, null))
+    return number or convert("from_json", text, settings.decode_max_depth, null)
   end,
 }
 
@@ -62,15 +56,15 @@ for name in next, DEFAULTS do
 end
 
 local function unpack_limit(text, limit, offset)
-  return results(convert("from_msgpack_at", text_of(text, "unpack"), floor(offset or 0), floor(limit)))
+  return convert("from_msgpack_at", text_of(text, "unpack"), floor(offset or 0), floor(limit))
 end
 
 local cmsgpack = {
   pack = function(...)
     if select("#", ...) == 0 then error("bad argument #0 to 'pack' (MessagePack pack needs input.)", 2) end
-    return results(convert("to_msgpack", { ... }, select("#", ...)))
+    return convert("to_msgpack", { ... }, select("#", ...))
   end,
-  unpack = function(text) return results(convert("from_msgpack", text_of(text, "unpack"))) end,
+  unpack = function(text) return convert("from_msgpack", text_of(text, "unpack")) end,
   unpack_one = function(text, offset) return unpack_limit(text, 1, offset) end,
   unpack_limit = unpack_limit,
 }

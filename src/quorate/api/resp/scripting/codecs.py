@@ -1,4 +1,4 @@
-"""Converts Lua values to and from JSON and MessagePack, with the results of Redis's cjson and cmsgpack.
+"""Converts Lua values to and from JSON, MessagePack and binary numbers, with the results of Redis's libraries.
 
 msgspec does most of the work. It parses only UTF-8, and Lua's strings hold any bytes, so slower parsers take the rest.
 Python has control here, so Lua's limits do not apply, and a conversion has to check them itself.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import struct
+from array import array
 from collections.abc import Callable
 from itertools import chain
 from math import isfinite
@@ -33,7 +34,6 @@ _TABLES_MAX: Final = SCRIPT_MEMORY_BYTES_MAX // 32
 _SHORT_BYTES: Final = 256 * KIB
 _PACKED_DEPTH_MAX: Final = 16
 """Deeper tables become nil, which also ends cycles."""
-_SINGLE_MAX: Final = float.fromhex("0x1.fffffep127")
 _NUMBERS: Final = {202 + at: struct.Struct(f">{letter}") for at, letter in enumerate("fdBHIQbhiq")}
 _SIZES: Final = {217 + at: struct.Struct(f">{letter}") for at, letter in enumerate("BHIHIHI")}
 """The markers of MessagePack that a number follows, or the size of a string (three), an array or a map (two each)."""
@@ -197,6 +197,20 @@ class Conversion:
             table[_key(key)], at = self._unpacked(text, at)
         return table, at
 
+    def to_binary(self, number: float, letter: bytes, size: int, little: bool) -> list[bytes]:
+        """Encode a number for the library struct. An integer loses the bytes that do not fit."""
+        if letter in b"fd":
+            packed = struct.pack(b">" + letter, number if letter == b"d" else array("f", [number])[0])
+        else:
+            packed = ((int(number) if isfinite(number) else 0) % 256**size).to_bytes(size, "big")
+        return [packed[::-1] if little else packed]
+
+    def from_binary(self, packed: bytes, letter: bytes, little: bool) -> list[float]:
+        packed = packed[::-1] if little else packed
+        if letter in b"fd":
+            return [*struct.unpack(b">" + letter, packed)]
+        return [float(int.from_bytes(packed, "big", signed=letter.islower()))]
+
     def to_msgpack(self, values: Any, count: int) -> list[bytes]:
         given = dict(self._entries(values))
         return [b"".join([self._packed(given.get(place), 0) for place in range(1, count + 1)])]
@@ -206,10 +220,8 @@ class Conversion:
         if kind is bytes:
             size = len(value)
             return (_SHORT_STRINGS[size] if size < 256 else _header(size, 160, 32, 218)) + value
-        if kind is float and (not isfinite(value) or abs(value) <= _SINGLE_MAX):
-            single = _NUMBERS[202].pack(value)
-            if _NUMBERS[202].unpack(single)[0] == value:
-                return b"\xca" + single
+        if kind is float and array("f", [value])[0] == value:
+            return struct.pack(">Bf", 202, value)
         if kind is int or kind is float or kind is bool:
             return msgspec.msgpack.encode(value)
         if depth == _PACKED_DEPTH_MAX or self._lua_type(value) != "table":

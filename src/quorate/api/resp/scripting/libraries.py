@@ -61,7 +61,7 @@ def compiled(scripts: Scripts, code: bytes) -> Library:
         raise CallerError(f"Engine '{replies.shown(engine[2:])}' not found")
     if len(options) != 1 or not options[0].startswith(b"name="):
         raise CallerError("Library name was not given, or other metadata was; begin with `#!lua name=mylib`")
-    name = options[0].removeprefix(b"name=")
+    name = options[0].removeprefix(b"name=").strip(b'"')
     if not _NAME.fullmatch(name):
         raise CallerError(f"Library names {_NAME_RULE}")
     reader = hiredis.Reader()

@@ -3,7 +3,8 @@
 -- Scripts see no function that reaches the machine, and no object of Python's. Only strings, numbers and booleans pass
 -- between Lua and Python.
 
-local from_python, files, TOO_LONG, STEP_SECONDS, HELD_KIB_MAX, COMMANDS_MAX, SENT_BYTES_MAX, ROOMY_KIB, SHORT_BYTES = ...
+local from_python, files, TOO_LONG, STEP_SECONDS, HELD_KIB_MAX, COMMANDS_MAX, SENT_BYTES_MAX,
+  ROOMY_KIB, SHORT_BYTES = ...
 local error, pcall, xpcall, type, tostring, tonumber, select = error, pcall, xpcall, type, tostring, tonumber, select
 local unpack, setmetatable, rawset, rawget, setfenv, load = unpack, setmetatable, rawset, rawget, setfenv, load
 local sethook, getinfo, clock, garbage = debug.sethook, debug.getinfo, from_python.clock, collectgarbage
@@ -52,7 +53,7 @@ local function allocating(name)
 end
 
 local bits, seconds_left = computing("bits"), computing("seconds_left")
-local call_store, sha1, convert = allocating("call"), allocating("sha1"), allocating("convert")
+local call_store, sha1, conversion = allocating("call"), allocating("sha1"), allocating("convert")
 local call_directly = from_python.call
 
 -- The time limit. `clock` is the wall clock, which is cheap to read, but only shows when the time may be over. Python
@@ -84,14 +85,17 @@ local function look()
   end
 end
 
--- The libraries keep the functions of `string` and `table` that they find, so `bounds` and `patterns` come last.
-local bytes, replies, set_random_state = files.bytes(), files.replies(), files.random()
-local struct = files.struct(bytes)
-local cjson, cmsgpack, reset_cjson = files.codecs(function(...)
-  local found = convert(...)
+-- Calls a method of `codecs.Conversion`. Python returns an error message, or a table: the number of results, and these.
+local function convert(...)
+  local found = conversion(...)
   if found == TOO_LONG then stop() end
-  return found
-end)
+  if type(found) == "string" then error(found, 0) end
+  return unpack(found, 2, found[1] + 1)
+end
+
+-- The libraries keep the functions of `string` and `table` that they find, so `bounds` and `patterns` come last.
+local replies, set_random_state, struct = files.replies(), files.random(), files.struct(convert)
+local cjson, cmsgpack, reset_cjson = files.codecs(convert)
 files.patterns(check_time)
 files.bounds(check_time)
 
@@ -104,7 +108,8 @@ local registered  -- While a library's own code runs: its functions so far, by n
 local function reply_to(arguments, count)
   if count > FEW_ARGUMENTS then return call_store(resp3, arguments) end
   if garbage("count") > ROOMY_KIB then return call_store(resp3, unpack(arguments, 1, count)) end
-  local reply = call_directly(resp3, unpack(arguments, 1, count))  -- A short reply fits. For a long one, Python makes room.
+  -- With this much free memory, a short reply fits. For a long one, Python makes room itself.
+  local reply = call_directly(resp3, unpack(arguments, 1, count))
   if #reply > SHORT_BYTES then limit_memory() end
   return reply
 end

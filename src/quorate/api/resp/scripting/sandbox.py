@@ -45,7 +45,7 @@ Call = Callable[[list[bytes], bool], bytes]
 """Runs a command, and returns its reply. The second argument selects RESP3."""
 Outcome = tuple[bool, bytes, int]
 """(True, the reply, 0) if a script has finished, or else (False, the error, its line or 0)."""
-_FILES: Final = ("bounds", "bytes", "codecs", "patterns", "random", "replies", "struct")
+_FILES: Final = ("bounds", "codecs", "patterns", "random", "replies", "struct")
 _STATE_BYTES_MAX: Final = 2 * SCRIPT_MEMORY_BYTES_MAX
 """The limit of a Lua state. It includes garbage, which Lua 5.1 does not collect when an allocation fails."""
 _ROOM_BYTES: Final = SCRIPT_DATA_BYTES_MAX + 2 * _STATE_BYTES_MAX

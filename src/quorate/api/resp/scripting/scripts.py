@@ -25,7 +25,7 @@ CHANNEL: Final = b"\0script"
 """The channel on which nodes publish new scripts. A client that publishes there only loads a script."""
 FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 _FIRST_LINE_BYTES_MAX: Final = 1024
-_OWN_PLACE: Final = re.compile(r"^(?:sandbox|bounds|bytes|codecs|patterns|random|replies|struct):\d+:")
+_OWN_PLACE: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
 """The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
 _BUSY: Final = Failure("overloaded", "not done: this node is running too many long scripts", [], 10)
 

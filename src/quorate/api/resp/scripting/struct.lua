@@ -1,12 +1,11 @@
 -- Binary records, with the formats and errors of Redis's library struct. Native sizes are those of a 64-bit,
 -- little-endian machine, so that all nodes agree.
 
-local bytes = ...
-local sub, find, match, rep, reverse = string.sub, string.find, string.match, string.rep, string.reverse
+local convert = ...
+local sub, find, match, rep = string.sub, string.find, string.match, string.rep
 local concat, min, floor, type, tonumber, error = table.concat, math.min, math.floor, type, tonumber, error
 
 local SIZES = { b = 1, B = 1, h = 2, H = 2, i = 4, I = 4, l = 8, L = 8, T = 8, f = 4, d = 8, x = 1, c = 1, s = 0 }
-local SIGNED = { b = true, h = true, i = true, l = true }
 local INTEGER_BYTES_MAX, ALIGNMENT_NATIVE = 32, 8
 
 local function refuse(name, place, why)
@@ -59,8 +58,7 @@ function struct.pack(format, ...)
       if size > 0 then packed = sub(packed, 1, size) end
     elseif letter ~= "x" then
       local number = tonumber(value) or refuse("pack", place, "number expected, got " .. type(value))
-      packed = ((letter == "f" or letter == "d") and bytes.of_float or bytes.of_integer)(number, size)
-      if little then packed = reverse(packed) end
+      packed = convert("to_binary", number, letter, size, little)
     end
     if total % alignment > 0 then packed = rep("\0", -total % alignment) .. packed end
     parts[#parts + 1], total = packed, total + #packed
@@ -86,8 +84,7 @@ function struct.unpack(format, text, from)
     if letter == "c" or letter == "s" then
       values[#values + 1] = part
     elseif letter ~= "x" then
-      local decode = (letter == "f" or letter == "d") and bytes.to_float or bytes.to_integer
-      values[#values + 1] = size == 0 and 0 or decode(little and reverse(part) or part, 1, size, SIGNED[letter])
+      values[#values + 1] = convert("from_binary", part, letter, little)
     end
   end)
   values[#values + 1] = offset + 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from math import inf
 from typing import Final
@@ -15,11 +16,15 @@ from quorate.node.crdt.sorted_sets import Entry, Place
 _INFINITIES: Final = {
     sign + name: value for name in (b"inf", b"infinity") for sign, value in ((b"", inf), (b"+", inf), (b"-", -inf))
 }
+_LONG_DECIMAL: Final = re.compile(rb"-?\d{200,309}(\.\d{0,300})?")
+"""How printf's %f writes a huge score, such as DBL_MAX. It is longer than the numbers that `number_of` accepts."""
 
 
 def score(text: bytes, problem: str = "value is not a valid float") -> float:
     """Parse a score, which may be infinite. Raises `CallerError`."""
     number = number_of(text)
+    if number is None and _LONG_DECIMAL.fullmatch(text):
+        number = number_of(b"%r" % float(text))
     if number is not None:
         return float(number)
     infinity = _INFINITIES.get(text.lower())
