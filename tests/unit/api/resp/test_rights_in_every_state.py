@@ -27,6 +27,8 @@ ON_BUCKETS: list[Words] = [
     *[(name, "payroll:news") for name in ("SUBSCRIBE", "SSUBSCRIBE")],
     *[("PSUBSCRIBE", pattern) for pattern in ("*", "payroll:*", "pay*", "\\payroll:*")],
     *[(name, "payroll:news", "text") for name in ("PUBLISH", "SPUBLISH")],
+    ("FUNCTION", "FLUSH"),
+    ("FUNCTION", "DUMP"),
     ("KV.BUCKET", "payroll"),
     ("KV.CHANGES", "payroll"),
     ("KV.INDEX", "LIST", "payroll"),

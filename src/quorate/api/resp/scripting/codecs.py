@@ -217,7 +217,7 @@ class Conversion:
 
     def _packed(self, value: Any, depth: int) -> bytes:
         kind = type(value)
-        if kind is bytes:
+        if type(value) is bytes:
             size = len(value)
             return (_SHORT_STRINGS[size] if size < 256 else _header(size, 160, 32, 218)) + value
         if kind is float and array("f", [value])[0] == value:
@@ -245,7 +245,7 @@ def _key(key: Any) -> Any:
 def _json_key(key: Any, settings: tuple[int, int, bool | bytes]) -> str:
     if type(key) is not bytes and type(key) is not float:
         raise CallerError("Cannot serialise table: table key must be a number or string")
-    return (key if type(key) is bytes else _json_number(key, settings)).decode("latin-1")
+    return (key if isinstance(key, bytes) else _json_number(key, settings)).decode("latin-1")
 
 
 def _json_number(number: float, settings: tuple[int, int, bool | bytes]) -> bytes:
