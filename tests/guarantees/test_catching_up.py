@@ -12,6 +12,7 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.repair.bootstrap import OWING_INTERVAL_MS
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.messages import PeerMessage
+from quorate.node.reports.readiness import PATIENCE_MS
 from tests.unit.cluster_client import call
 from tests.unit.indexed_bucket import KEYS, create, fill, put
 from tests.unit.membership_cluster import MembershipCluster
@@ -94,6 +95,28 @@ def test_a_request_waits_for_replicas_that_catch_up(strict, at_replica, before: 
     cluster.leave()
     cluster.come_back_slowly(400)
     assert call(cluster, *line.replace("@", f"b:{cluster.key}").split(), node=node) == reply
+
+
+def test_a_strict_put_needs_no_third_replica_while_the_others_catch_up() -> None:
+    cluster = Returning(strict=True)
+    first, _, third = cluster.replicas
+    cluster.leave()
+    cluster.come_back_slowly(400)
+    cluster.kill(third)
+    assert call(cluster, "SET", f"b:{cluster.key}", "v", node=first) == b"OK"
+
+
+def test_a_node_whose_links_return_is_not_ready_with_only_some_of_them() -> None:
+    cluster = Returning()
+    cluster.world.run(PATIENCE_MS)
+    cluster.isolate(AWAY)
+    cluster.cut_links -= {(AWAY, 1), (1, AWAY)}
+    cluster.connect(1, AWAY)
+    cluster.world.run(200)
+    assert "n2, n3, n4" in cluster.nodes[AWAY].lacking()
+    cluster.heal()
+    cluster.world.run(200)
+    assert cluster.nodes[AWAY].lacking() == ""
 
 
 def test_batched_reads_and_feeds_wait_too() -> None:

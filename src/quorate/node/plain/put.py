@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
+from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS
 from quorate.dynamo.quorum.messages import (
@@ -171,7 +172,8 @@ class ExtendedPut(PutOperation):
         if self.waits:
             return
         is_done = not is_unknown and self._is_complete()
-        if not is_done and self._uncertain_peers and self.sent and self._left_ms() > 3 * CATCH_UP_PAUSE_MS:
+        may_clear = self._uncertain_peers or (self.uncertain_copies and not self.node.bootstrap.partitions)
+        if not is_done and may_clear and self.sent and self._left_ms() > 3 * CATCH_UP_PAUSE_MS:
             self.waits = self._is_paused = True
             self.node.ports.scheduler.call_later(CATCH_UP_PAUSE_MS, self._send_again)
         else:
@@ -215,13 +217,21 @@ class ExtendedPut(PutOperation):
     def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
         record.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS | FLAG_CHANGES_ELEMENTS)
         successor = self._same_kind(record, plan, w, timeout_ms)
-        # After a pause, peers report anew. This node does not look at its record again, so its own doubt stays.
-        successor.uncertain_copies = self.uncertain_copies - (self._uncertain_peers if self._is_paused else 0)
-        successor.conflicts = self.conflicts
+        successor.uncertain_copies, successor.conflicts = self.uncertain_copies, self.conflicts
+        if self._is_paused:  # The peers report anew.
+            successor.uncertain_copies = int(self.uncertain_copies > self._uncertain_peers and self._may_miss(record))
         if self.witnesses is not None:
             successor.witnesses = Witnesses(self.node, record.placement, self.key, self.witnesses.needed)
             successor.witnesses.is_complete &= not (self._is_paused and successor.uncertain_copies)
         return successor
+
+    def _may_miss(self, record: NewRecord) -> bool:
+        """True unless this node has caught up, and has received nothing that `record` does not replace."""
+        try:
+            stored = self.node.storage.records.read(self.key)
+        except StorageError:
+            return True
+        return self.node.bootstrap.may_lack_writes(self.key) or stored is None or stored[2] != record.body
 
     def _same_kind(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> ExtendedPut:
         return ExtendedPut(self.node, record, plan, w, timeout_ms, self.result, self.reply)

@@ -18,7 +18,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.context import NodeContext
 
 PATIENCE_MS: Final = 5_000.0
-"""How long after its start a node waits for members that may have hints for it."""
+"""How long after its start, or its first link, a node waits for members that may have hints for it."""
 
 
 class Readiness:
@@ -33,11 +33,15 @@ class Readiness:
         self._bootstrap = node.bootstrap
         self._facts_of = facts_of
         self._awaited = dict.fromkeys(node.view.other_numbers, True)
-        """Members that have not connected since this node has started."""
+        """Members that have not connected since this node has started, or was cut off."""
         self._began_ms = node.ports.clock.monotonic_ms()
 
     def on_introduced(self, member: int) -> None:
         """Record that `member` has connected, and has reported whether it has hints for this node."""
+        if not any(self._peers.connected(other) for other in self._view.other_numbers if other != member):
+            # This node was alone. Its other links will probably return in a moment too.
+            self._awaited = dict.fromkeys(self._view.other_numbers, True)
+            self._began_ms = self._ports.clock.monotonic_ms()
         self._awaited.pop(member, None)
 
     def lacking(self) -> str:
@@ -52,7 +56,7 @@ class Readiness:
             return f"too few replicas can be reached. Not connected: {self._names(self._peers.disconnected)}"
         if self._awaited and self._ports.clock.monotonic_ms() - self._began_ms < PATIENCE_MS:
             awaited = self._names(self._awaited)
-            return f"this node has just started, and waits a moment for {awaited}, which may have writes for it"
+            return f"this node has just connected, and waits a moment for {awaited}, which may have writes for it"
         if not self._bootstrap.lacks_writes() or not self._may_step_aside():
             return ""
         if self._bootstrap.partitions:

@@ -55,8 +55,8 @@ def test_a_restarted_node_is_ready_when_it_has_what_it_missed() -> None:
     while cluster.nodes[3].lacking():
         seen.append(cluster.nodes[3].lacking())
         assert ready(cluster) == [1, 2]
-        cluster.world.run(10)
-        assert len(seen) < 1_000, "the hints are delivered in the end"
+        cluster.world.run(1)
+        assert len(seen) < 10_000, "the hints are delivered in the end"
     assert "n1 still delivers writes that this node has missed" in seen
     assert cluster.hints() == {}
     assert ready(cluster) == [1, 2, 3]

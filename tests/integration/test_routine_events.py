@@ -1,0 +1,206 @@
+"""Rolling restarts and healed links on five real nodes: no client of a healthy node gets an error."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from redis import RedisError
+from redis.asyncio import Redis
+from redis.asyncio.retry import Retry
+from redis.backoff import NoBackoff
+
+from quorate.base.members import Member
+from quorate.server.cluster.cluster_file import found_cluster, write_cluster_file
+from quorate.server.configuration import NodeConfiguration
+from quorate.server.directory.data_directory import new_id
+from quorate_testing.trials.ground import Skipped
+from quorate_testing.trials.namespaces import Namespaces, namespaces
+from tests.conftest import QUORATE, NodeProcess
+from tests.programs import need
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(1_800)]
+
+PASSWORD = "the cluster's password"
+NUMBERS = (1, 2, 3, 4, 5)
+EVENTS = 10
+"""For each of two seeds."""
+CLIENTS = 6
+REQUESTS_BETWEEN = 150
+PAUSE_S = 0.02
+PATIENCE_S = 120
+BUCKETS = {
+    "siblings": "conflicts=siblings",
+    "lww": "conflicts=lww",
+    "strict": "strict=true",
+    "none": "conflicts=none",
+}
+LINES = (
+    *('SET {b}:s{k} {{"n":{k}}}', "SET {b}:s{k} v EX 100", "GET {b}:s{k}", "DEL {b}:s{k}", "APPEND {b}:s{k} v"),
+    *("GET {b}:absent{k}", "MGET {b}:s{k} {b}:absent{k}", "EXPIRE {b}:s{k} 100", "INCR {b}:c{k}"),
+    *("HSET {b}:h{k} n {k}", "HDEL {b}:h{k} n", "HGETALL {b}:h{k}", "SADD {b}:t{k} m", "SPOP {b}:t{k}"),
+    *("SCAN 0 MATCH {b}:*", "KV.QUERY {b} n LIMIT 5", "KV.CHANGES {b} LIMIT 5"),
+)
+
+
+class Trial:
+    """Five nodes, each in a network namespace, and their clients, which do not retry."""
+
+    def __init__(self, network: Namespaces, folder: Path) -> None:
+        self.network = network
+        self.members = {number: self._member(number) for number in NUMBERS}
+        file = folder / "cluster.json"
+        settings = NodeConfiguration(partitions=64, engine="rocksdb", password=PASSWORD)
+        write_cluster_file(file, found_cluster(new_id(), [*self.members.values()], settings))
+        self.processes = {}
+        for number, member in self.members.items():
+            flags = ["--name", member.name, "--data", str(folder / member.name), "--cluster", str(file), "--attached"]
+            command = [*network.launcher(number), *QUORATE, "start", *flags]
+            self.processes[number] = NodeProcess(command, folder / f"{member.name}.log")
+        self.links: dict[int, Redis] = {}
+        self.is_running = True
+        self.victim = 0
+        """The node that clients do not use now."""
+        self.event = ""
+        """Empty while requests may fail: a write that is forwarded into a link as it breaks has an unknown outcome."""
+        self.ended = asyncio.Queue[None]()
+        self.counts = Counter[str]()
+        self.errors: list[str] = []
+
+    def _member(self, number: int) -> Member:
+        host, port = self.network.address(number)
+        client, http, peer = (f"{host}:{port + offset + number}" for offset in (0, 100, 200))
+        return Member(number, new_id(), f"n{number}", f"machine{number}", "", 1, peer, client, http)
+
+    async def use(self, number: int) -> None:
+        """Wait until the node is ready, as a load balancer does, and send it clients."""
+        url = f"http://{self.members[number].http_address}/readyz"
+
+        async def is_ready() -> bool:
+            async with aiohttp.ClientSession() as http, http.get(url) as response:
+                return response.ok
+
+        await until(is_ready)
+        if number in self.links:
+            await self.links[number].aclose()
+        host, port = self.members[number].client_address.split(":")
+        self.links[number] = Redis(host=host, port=int(port), password=PASSWORD, retry=Retry(NoBackoff(), 0))
+        self.victim = 0
+
+    async def prepare(self) -> None:
+        for number in NUMBERS:
+            await self.use(number)
+        for name, setting in BUCKETS.items():
+            for line in (f"KV.BUCKET {name} {setting}", f"KV.INDEX CREATE {name} n n NUMBER", f"KV.FEED ON {name}"):
+                await until(lambda line=line: self.links[1].execute_command(*line.split()))
+        for name in BUCKETS:
+            await until(lambda name=name: self._is_prepared(name))
+
+    async def _is_prepared(self, name: str) -> bool:
+        found = json.loads(await self.links[1].execute_command("KV.INDEX", "LIST", name))
+        converts = "becomes" in json.loads(await self.links[1].execute_command("KV.BUCKET", name))
+        return found["feed"] == found["indexes"][0]["state"] == "ready" and not found["missing"] and not converts
+
+    async def client(self, rng: random.Random) -> None:
+        while self.is_running:
+            number, event = rng.choice([one for one in NUMBERS if one != self.victim]), self.event
+            line = rng.choice(LINES).format(b=rng.choice([*BUCKETS]), k=rng.randrange(50))
+            try:
+                await self.links[number].execute_command(*line.split())
+            except RedisError as error:
+                if event and self.event:
+                    self.errors.append(f"{event}: n{number} {line}: {error}")
+                    print(self.errors[-1], flush=True)
+                else:
+                    self.counts["failed as a link broke"] += 1
+            self.counts["judged" if event and self.event else "not judged"] += 1
+            self.ended.put_nowait(None)
+            await asyncio.sleep(PAUSE_S * 2 * rng.random())
+
+    async def requests(self, count: int = REQUESTS_BETWEEN) -> None:
+        for _ in range(self.ended.qsize() + count):
+            await self.ended.get()
+
+    async def restart(self, number: int) -> None:
+        self.victim = number
+        await self.requests(4 * CLIENTS)
+        self.event, process = f"restart of n{number}", self.processes[number]
+        assert await asyncio.to_thread(process.terminate) == 0
+        process.start()
+        await self.use(number)  # The next restart follows immediately.
+
+    async def cut_and_heal(self, number: int) -> None:
+        self.victim, self.event, name = number, "", f"n{number}"
+        await self.network.split([number])
+        for other in set(NUMBERS) - {number}:
+            await asyncio.to_thread(self.processes[other].wait_for, "peers", lambda seen: name not in seen["connected"])
+        await asyncio.to_thread(self.processes[number].wait_for, "peers", lambda seen: not seen["connected"])
+        # The node returns with hints for every other, which makes them all catch up.
+        for key in range(20):
+            await self.links[number].execute_command("KV.PUT", f"siblings:apart{key}", "v", "W", 1)
+        self.event = f"{name} is cut off"
+        await self.requests()
+        self.event = f"links of {name} heal"
+        await self.network.heal()
+        for other in set(NUMBERS) - {number}:
+            await asyncio.to_thread(self.processes[other].wait_for, "peers", lambda seen: name in seen["connected"])
+        await asyncio.to_thread(self.processes[number].wait_connected, {f"n{one}" for one in NUMBERS} - {name})
+        await self.use(number)
+        await self.requests()
+
+
+async def until(condition: Callable[[], Awaitable[Any]]) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while True:
+            with suppress(RedisError, aiohttp.ClientError):
+                if await condition():
+                    return
+            await asyncio.sleep(0.1)
+
+
+@pytest.fixture
+def trial(tmp_path: Path) -> Iterator[Trial]:
+    need("ip", "nft")
+    with ExitStack() as stack:
+        try:
+            made = Trial(stack.enter_context(namespaces(len(NUMBERS), delays=False)), tmp_path)
+        except Skipped as reason:
+            pytest.skip(str(reason))
+        for process in made.processes.values():
+            process.start()
+            stack.callback(process.close)
+        for number, process in made.processes.items():
+            process.wait_connected({f"n{one}" for one in NUMBERS if one != number})
+        yield made
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("event", [Trial.restart, Trial.cut_and_heal], ids=["restarts", "links"])
+def test_no_client_of_a_healthy_node_gets_an_error(
+    trial: Trial, event: Callable[[Trial, int], Awaitable[None]], seed: int
+) -> None:
+    async def main() -> None:
+        await trial.prepare()
+        async with asyncio.TaskGroup() as tasks:
+            for number in range(CLIENTS):
+                tasks.create_task(trial.client(random.Random(f"{seed} {number}")))
+            await trial.requests()
+            for count in range(EVENTS):
+                await event(trial, NUMBERS[count % len(NUMBERS)])
+            await trial.requests()
+            trial.is_running = False
+        for link in trial.links.values():
+            await link.aclose()
+
+    asyncio.run(main())
+    print(dict(trial.counts))
+    assert trial.errors == []
+    assert trial.counts["judged"] > EVENTS * CLIENTS
