@@ -1,0 +1,80 @@
+"""Software that needs one Redis server works with `--as-redis`, unchanged, while its clients use three nodes.
+
+Each program in `as_redis/` gets the three ports, and exits with 0 if all its checks pass.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.conftest import Cluster, plan_on_free_ports
+from tests.foreign.installing import installed
+
+pytestmark = [pytest.mark.integration, pytest.mark.foreign]
+
+PROGRAMS = Path(__file__).parent / "as_redis"
+TIMEOUT_S = 250
+SOCKET_IO = (
+    "@socket.io/redis-adapter@8.3.0 @socket.io/redis-streams-adapter@0.3.1 socket.io@4.8.4 socket.io-client@4.8.4 "
+    "redis@5.12.5"
+)
+LANGCHAIN = (
+    "langchain-community==0.4.2 redis==8.2.1 aiohttp==3.14.5 httpx-sse==0.4.3 langchain-classic==1.1.0 "
+    "langchain-core==1.9.7 langsmith==0.18.3 numpy==2.4.6 pydantic-settings==2.16.4 PyYAML==6.0.5 requests==2.34.2 "
+    "SQLAlchemy==2.1.10 tenacity==9.2.1 aiohappyeyeballs==2.7.1 aiosignal==1.4.0 anyio==4.16.0 attrs==26.1.0 "
+    "certifi==2026.10.19.post1 charset-normalizer==3.5.3 distro==1.9.0 frozenlist==1.8.0 httpx==0.29.0 "
+    "httpcore==1.0.9 httpx2==2.18.4 httpcore2==2.18.4 idna==3.22 jsonpatch==1.49 jsonpointer==3.13 "
+    "langchain-protocol==0.0.22 langchain-text-splitters==1.2.0 meteorjson==3.13.0 multidict==7.3.0 packaging==26.4 "
+    "propcache==0.5.4 pydantic==2.14.4 pydantic_core==2.50.5 python-dotenv==1.2.5 requests-toolbelt==1.0.0 "
+    "typing_extensions==4.16.0 typing-inspection==0.4.5 urllib3==2.8.1 uuid_utils==1.3.0 websockets==17.4 "
+    "xxhash==4.1.0 yarl==1.25.1 zstandard==0.26.0 sniffio==1.3.1 annotated-types==0.8.0 truststore==0.10.5 "
+    "h11==0.16.0 "
+)
+
+
+@pytest.fixture(scope="module")
+def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+    plan = plan_on_free_ports(tmp_path_factory.mktemp("as_redis") / "cluster", partitions=64, as_redis=True)
+    cluster = Cluster(plan, patient=True)
+    try:
+        cluster.start()
+        yield [str(cluster.port(number)) for number in (1, 2, 3)]
+    finally:
+        cluster.close()
+
+
+def run(*command: str | Path, folder: Path = PROGRAMS) -> None:
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.needs("npm")
+@pytest.mark.parametrize(
+    ("program", "packages"), [("bull.mjs", "bull@4.16.5"), ("socket_io.mjs", SOCKET_IO)], ids=["bull", "socket_io"]
+)
+def test_node_js(ports: list[str], program: str, packages: str) -> None:
+    # Node.js looks for modules beside the program.
+    run("node", shutil.copy(PROGRAMS / program, installed(packages, for_node=True)), *ports)
+
+
+def test_langchain(ports: list[str]) -> None:
+    run(installed(LANGCHAIN, for_node=False) / "bin" / "python", "-I", "langchain_store.py", *ports)
+
+
+@pytest.mark.needs("go")
+def test_rueidis(ports: list[str]) -> None:
+    run("go", "run", ".", *ports, folder=PROGRAMS / "rueidis")
+
+
+@pytest.mark.needs("mvn", "java")
+def test_spring_session(ports: list[str], tmp_path: Path) -> None:
+    folder, libraries = PROGRAMS / "spring", tmp_path / "classpath"
+    run("mvn", "-q", "-B", "dependency:build-classpath", f"-Dmdep.outputFile={libraries}", folder=folder)
+    # Spring reads the class files of a configuration, so the program cannot run from its source.
+    run("javac", "-cp", libraries.read_text(), "-d", tmp_path, "Sessions.java", folder=folder)
+    run("java", "-XX:TieredStopAtLevel=1", "-cp", f"{tmp_path}:{libraries.read_text()}", "Sessions", *ports)
