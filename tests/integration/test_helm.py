@@ -47,6 +47,10 @@ def test_values_that_cannot_work_are_refused(values: dict[str, Any]) -> None:
     assert next(iter(values)).rstrip("s") in helm("template", "quorate", **values).stderr
 
 
+def test_as_redis_becomes_the_flag() -> None:
+    assert ["--as-redis" in helm("template", "quorate", asRedis=on).stdout for on in (True, False)] == [True, False]
+
+
 def test_scaling_restarts_no_pod_and_clients_reach_only_ready_nodes() -> None:
     three, five = rendered(**ALL_FEATURES), rendered(**ALL_FEATURES, replicas=5)
     assert three.node_template == five.node_template

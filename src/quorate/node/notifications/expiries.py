@@ -161,7 +161,7 @@ class Expiries:
         if not chunk:
             self._fired.clear()
 
-    def _remove(self, rows: list[bytes]) -> None:
+    def _remove(self, rows: Iterable[bytes]) -> None:
         for row in rows:
             self._commits.put_meta(row, None)
         self._commits.wait(False, no_waiter, None)
@@ -172,19 +172,17 @@ class Expiries:
             await pause(self._ports, delay_ms)
             if self.stopped or not self._run:
                 break
-            now_ms = self._ports.clock.wall_ms()
+            now_ms, at = self._ports.clock.wall_ms(), len(self._run)
             try:
                 due = dict(self._chunk(Space.META, self._row(self._next_ms, b""), self._row(now_ms, b"")))
+                self._next_ms = int.from_bytes(max(due)[at : at + 8], "big") if due else now_ms
             except StorageError:
                 due = {}
-            rows = list(due)
-            at, delay_ms = len(self._run), 0 if rows and not self._commits.failed else CHECK_MS
-            if rows:
-                self._next_ms = int.from_bytes(rows[-1][at : at + 8], "big")
-                self._remove(rows)
+            delay_ms = 0 if due and not self._commits.failed else CHECK_MS
+            self._remove(due)
             if self._scanned != _END and len(self._fired) < _FIRED_MAX:
-                self._fired.update(rows)
-            await together([Wait(partial(self._fire, row[at + 8 :], due[row], now_ms)) for row in rows])
+                self._fired.update(due)
+            await together([Wait(partial(self._fire, row[at + 8 :], what, now_ms)) for row, what in due.items()])
         self._works = False
 
     def _fire(self, key: bytes, what: bytes, now_ms: int, done: Callable[[None], None]) -> None:
