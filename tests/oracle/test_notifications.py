@@ -34,7 +34,9 @@ def agree(command: list[bytes], expected: list[Any], seen: list[Any]) -> bool:
     name = command[0].upper()
     if name != b"XGROUP":  # Quorate does not report a consumer that a read or a claim creates.
         expected = [event for event in expected if event[0] != b"xgroup-createconsumer"]
-    trims_own_entry = name == b"XADD" and seen == expected[:1] and b"MINID" in map(bytes.upper, command)
+    trims_own_entry = (
+        name == b"XADD" and seen == expected[:1] and bool({b"MINID", b"0"} & set(map(bytes.upper, command)))
+    )
     return seen == expected or trims_own_entry or (name in WITHOUT_A_CHANGE and not (seen and expected))
 
 
