@@ -64,6 +64,44 @@ UNIT_BYTES = 1_000_000
 """How much generated C is compiled in one piece. Larger pieces need more memory, and keep fewer cores busy."""
 JOBS = min(usable_cores(), 16)
 """C files that are compiled at a time. The bound limits the memory that the compilers use together."""
+FIELD_CACHE = b"""
+#include <Python.h>
+#include <structmember.h>
+#include <CPy.h>
+#ifndef Py_GIL_DISABLED
+/* The last type and name that one place in the code has read. An offset of 0 means that the name is no slot. */
+typedef struct { unsigned int version; Py_ssize_t offset; PyObject *name; } FieldCache;
+
+static __attribute__((noinline)) void find_field(PyTypeObject *type, PyObject *name, FieldCache *cache) {
+    int is_plain = type->tp_getattro == PyObject_GenericGetAttr && PyUnicode_CheckExact(name);
+    PyObject *found = is_plain ? _PyType_Lookup(type, name) : NULL;
+    cache->offset = 0;
+    cache->version = type->tp_version_tag;
+    if (found && cache->version && Py_IS_TYPE(found, &PyMemberDescr_Type)) {
+        PyMemberDef *member = ((PyMemberDescrObject *)found)->d_member;
+        if (member->type == T_OBJECT_EX && !member->flags && PyType_IsSubtype(type, PyDescr_TYPE(found)))
+            cache->offset = member->offset;
+    }
+    Py_XSETREF(cache->name, Py_NewRef(name));
+}
+
+static __attribute__((noinline)) PyObject *read_field(PyObject *object, PyObject *name, FieldCache *cache) {
+    if (Py_TYPE(object)->tp_version_tag != cache->version || name != cache->name) {
+        find_field(Py_TYPE(object), name, cache);
+    } else if (cache->offset) {
+        PyObject *value = *(PyObject **)((char *)object + cache->offset);
+        if (value)
+            return Py_NewRef(value);
+    }
+    return PyObject_GetAttr(object, name);
+}
+
+#undef CPyObject_GetAttr
+#define CPyObject_GetAttr(object, name) ({ static FieldCache cache; read_field((object), (name), &cache); })
+#endif
+"""
+"""C code that precedes the generated code. mypyc looks up a struct's field by name at every read, which takes 160
+instructions. This remembers the field's offset until the type changes, as Python's interpreter does for slots."""
 MYPY_SETTINGS = """
 [mypy]
 strict = True
@@ -123,7 +161,7 @@ def join_generated_files(sources: list[str]) -> list[str]:
     units: list[bytes] = []
     for file in generated:
         if not units or len(units[-1]) > UNIT_BYTES:
-            units.append(b"")
+            units.append(FIELD_CACHE)
         units[-1] += file.read_bytes()
     joined = [Path("build", f"{GENERATED}unit_{number}.c") for number in range(len(units))]
     for file, unit in zip(joined, units, strict=True):
