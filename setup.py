@@ -72,7 +72,7 @@ FIELD_CACHE = b"""
 /* The last type and name that one place in the code has read. An offset of 0 means that the name is no slot. */
 typedef struct { unsigned int version; Py_ssize_t offset; PyObject *name; } FieldCache;
 
-static __attribute__((noinline)) void find_field(PyTypeObject *type, PyObject *name, FieldCache *cache) {
+static void find_field(PyTypeObject *type, PyObject *name, FieldCache *cache) {
     int is_plain = type->tp_getattro == PyObject_GenericGetAttr && PyUnicode_CheckExact(name);
     PyObject *found = is_plain ? _PyType_Lookup(type, name) : NULL;
     cache->offset = 0;
@@ -85,15 +85,19 @@ static __attribute__((noinline)) void find_field(PyTypeObject *type, PyObject *n
     Py_XSETREF(cache->name, Py_NewRef(name));
 }
 
-static __attribute__((noinline)) PyObject *read_field(PyObject *object, PyObject *name, FieldCache *cache) {
-    if (Py_TYPE(object)->tp_version_tag != cache->version || name != cache->name) {
+static __attribute__((noinline)) PyObject *read_slowly(PyObject *object, PyObject *name, FieldCache *cache) {
+    if (Py_TYPE(object)->tp_version_tag != cache->version || name != cache->name)
         find_field(Py_TYPE(object), name, cache);
-    } else if (cache->offset) {
+    return PyObject_GetAttr(object, name);
+}
+
+static __attribute__((noinline)) PyObject *read_field(PyObject *object, PyObject *name, FieldCache *cache) {
+    if (Py_TYPE(object)->tp_version_tag == cache->version && name == cache->name && cache->offset) {
         PyObject *value = *(PyObject **)((char *)object + cache->offset);
         if (value)
             return Py_NewRef(value);
     }
-    return PyObject_GetAttr(object, name);
+    return read_slowly(object, name, cache);
 }
 
 #undef CPyObject_GetAttr

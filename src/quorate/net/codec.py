@@ -83,6 +83,15 @@ def weigh_elements(elements: Sequence[Any]) -> int:
     return size_bytes
 
 
+def weigh_writes(writes: list[Any]) -> int:
+    """Return an upper bound on the encoded size of `writes`, each of which has a record as its third field."""
+    size_bytes = 0
+    for write in writes:
+        body: bytes = write[2]
+        size_bytes += LIGHT_BYTES + len(body)
+    return size_bytes
+
+
 def _is_message(kind: Any) -> bool:
     return isinstance(kind, type) and issubclass(kind, PeerMessage) and kind.__struct_config__.tag is not None
 

@@ -43,7 +43,6 @@ from quorate.base.limits import (
 )
 from quorate.base.members import Member
 from quorate.base.ports import Cancellable, Clock, PeerHandler, Scheduler
-from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
 from quorate.net.address import join_address
 from quorate.net.age import FrameAge
 from quorate.net.codec import (
@@ -56,19 +55,13 @@ from quorate.net.codec import (
 from quorate.net.compression import COMPRESSED, Compressor, expanded
 from quorate.net.framing import BODY_BYTES_MAX, HEADER_BYTES, Body, FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
-from quorate.net.messages import LIGHT_BYTES, PeerMessage
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 
 SILENCE_TICKS_MAX: Final = PEER_SILENCE_TIMEOUT_MS // PEER_PING_INTERVAL_MS
 _PIECE_BYTES: Final = 128 * 1024
 """Larger frames are written in pieces of this size, because TLS would otherwise buffer a second copy of the whole
 frame."""
-
-_WRITE: Final[type] = Write
-_WRITE_REPLY: Final[type] = WriteReply
-_READ: Final[type] = Read
-_READ_REPLY: Final[type] = ReadReply
-"""Aliases of the most frequent message types, which compiled code can use without a lookup."""
 
 log: Final = logging.getLogger("quorate.peer")
 
@@ -242,16 +235,7 @@ class PeerConnection:
 
     def send(self, message: PeerMessage) -> bool:
         """Queue `message` for the next frame. Returns False if the output buffer is full."""
-        # Weigh the most frequent messages inline, to save a call.
-        kind = type(message)
-        if kind is _WRITE_REPLY:
-            weight = LIGHT_BYTES
-        elif kind is _WRITE or kind is _READ_REPLY:
-            weight = LIGHT_BYTES + len(message.body)  # type: ignore[attr-defined]
-        elif kind is _READ:
-            weight = LIGHT_BYTES
-        else:
-            weight = self._codec.weigh(message)
+        weight = self._codec.weigh(message)
         queued_bytes = self._queued_bytes + weight
         if queued_bytes > self._room_bytes and not self._make_room(queued_bytes, weight):
             return False

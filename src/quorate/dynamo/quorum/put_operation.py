@@ -300,7 +300,7 @@ class PutOperation(PutTally):
             self._on_quorum(timed_out is not None)
         elif verdict == FAIL:
             text = f"{self.acknowledged} of {self.needed} replicas acknowledged the write, so it may or may not last"
-            missing = [*self.failed, *self.awaited, *(timed_out or ())]
+            missing = [*self.missing(), *(timed_out or ())]
             self._answer(self.parts.peers.failure("unknown", text, missing), missing)
         if not self.awaited and not self.waits:
             self._close()

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-import msgspec
-
 from quorate.base.errors import DamagedRecord, Overloaded, PeerError, StorageError
 from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
@@ -34,9 +32,6 @@ _OK: Final = int(Status.OK)
 _ABSENT: Final = int(Status.ABSENT)
 _NOT_READY: Final = int(Status.NOT_READY)
 _READ_ONLY: Final = int(Status.FENCED)
-fields_of: Final[Callable[[Write | Read], Any]] = msgspec.structs.astuple
-"""Returns a message's fields as a tuple, which is faster than reading them one by one. Callers slice the tuple, so that
-new fields can be added to the message."""
 
 
 def is_current(parts: Parts, member: int, message: PeerRequest, age_ms: float, reply: Callable[..., Any]) -> bool:
@@ -78,11 +73,8 @@ class Replica:
     def on_write(self, member: int, message: Write, age_ms: float, is_checked: bool = False) -> None:
         """Merge and acknowledge a write. `is_checked` skips validation, for a record that this node has built
         itself."""
-        parts = self._parts
-        fields: tuple[int, int, int, bytes, bytes, int, int] = fields_of(message)[:7]
-        number, remaining_ms, ring_version, key, body, flags, previous_digest = fields
-        is_usual = remaining_ms > age_ms and ring_version == self._view.version
-        if not is_usual and not is_current(parts, member, message, age_ms, WriteReply):
+        parts, number, key, flags = self._parts, message.id, message.key, message.flags
+        if not is_current(parts, member, message, age_ms, WriteReply):
             return
         if parts.read_only_mode.reason or not self._view.serves:
             self._send(member, WriteReply(number, _READ_ONLY))
@@ -92,7 +84,7 @@ class Replica:
             raise PeerError(f"a peer sent a record under {key!r}, which is no key")
         else:
             try:
-                self._merge((member, number), key, body, flags, previous_digest, is_checked)
+                self._merge((member, number), key, message.body, flags, message.previous_digest, is_checked)
             except StorageError as error:
                 self._on_write_error(member, message, age_ms, error)
 
@@ -114,10 +106,8 @@ class Replica:
             self._send(member, WriteReply(number, _OK if durable else _READ_ONLY))
 
     def on_read(self, member: int, message: Read, age_ms: float) -> None:
-        fields: tuple[int, int, int, bytes, bool] = fields_of(message)[:5]
-        number, remaining_ms, ring_version, key, full = fields
-        is_usual = remaining_ms > age_ms and ring_version == self._view.version
-        if not is_usual and not is_current(self._parts, member, message, age_ms, ReadReply):
+        number, key, full = message.id, message.key, message.full
+        if not is_current(self._parts, member, message, age_ms, ReadReply):
             return
         if not self._may_answer(key):
             self._send(member, ReadReply(number, _NOT_READY))

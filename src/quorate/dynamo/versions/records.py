@@ -63,9 +63,9 @@ class RecordStore:
 
         Background work passes `remember=False`, so that it does not evict clients' records from the cache.
         """
-        found = self._cache.get(key)
-        if found is not None:
-            return found
+        cached: Any = self._cache.get(key)  # With its real type, compiled code would unpack and repack the tuple.
+        if cached is not None:
+            return cached  # type: ignore[no-any-return]
         stored = self._commits.get(key)
         if stored is None:
             if self.damage.lost_ranges:
@@ -264,14 +264,17 @@ class RecordStore:
 
         Raises `StorageError`.
         """
+        stored = self._if_unchanged(key, digest)
+        if stored is not None:
+            self.remove_read(key, stored, callback, argument)
+        return stored is not None
+
+    def _if_unchanged(self, key: bytes, digest: int) -> Stored | None:
         try:
             stored = self.read(key)
         except DamagedRecord:
-            return False
-        if stored is None or stored[0] != digest:
-            return False
-        self.remove_read(key, stored, callback, argument)
-        return True
+            return None
+        return stored if stored is not None and stored[0] == digest else None
 
     def remove_read(self, key: bytes, stored: Stored, callback: CommitCallback, argument: Any) -> None:
         """Remove the record that `read` or `read_many` has just returned."""
@@ -289,14 +292,10 @@ class RecordStore:
     def replace_collected(self, key: bytes, digest: int, body: bytes, callback: CommitCallback, argument: Any) -> bool:
         """Replace the record by `body`, which is the same record after garbage collection of tombstones. Returns False
         if the stored record no longer has `digest`."""
-        try:
-            stored = self.read(key)
-        except DamagedRecord:
-            return False
-        if stored is None or stored[0] != digest:
-            return False
-        self.write(key, body, stored[1], False, callback, argument, digest)
-        return True
+        stored = self._if_unchanged(key, digest)
+        if stored is not None:
+            self.write(key, body, stored[1], False, callback, argument, digest)
+        return stored is not None
 
     def observe(self, record: Record) -> None:
         """Advance the hybrid logical clock to the times in a peer's record, unless they are too far ahead."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from operator import itemgetter
 from typing import Annotated, Final
 
 from msgspec import Meta
@@ -19,6 +18,7 @@ from quorate.base.ranges import (
     StorageKey,
     WaitMs,
 )
+from quorate.net.codec import weigh_writes
 from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
 
 BATCH_REQUESTS_MAX: Final = 64
@@ -27,8 +27,6 @@ BATCHED_RECORD_BYTES_MAX: Final = 8 * KIB
 """A request with a larger record is not batched."""
 _BatchId = Annotated[int, Meta(ge=0, le=COUNT_MAX - BATCH_REQUESTS_MAX)]
 """A batch's id. Its requests use the ids that follow, so those must be in range too."""
-
-_body_of: Final = itemgetter(2)
 
 
 class ReadBatch(PeerRequest, frozen=True, tag=190):
@@ -53,7 +51,7 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
     """Each write is (remaining_ms, key, body, flags, previous_digest)."""
 
     def weigh(self) -> int:
-        return LIGHT_BYTES * (1 + len(self.writes)) + sum(map(len, map(_body_of, self.writes)))
+        return LIGHT_BYTES + weigh_writes(self.writes)
 
 
 class _BatchReply(PeerReply, frozen=True):

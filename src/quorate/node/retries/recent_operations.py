@@ -16,8 +16,9 @@ Rejected: storing the ids and their times in each record, which would enlarge ev
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from xxhash import xxh3_64_intdigest
 
@@ -34,7 +35,7 @@ from quorate.node.versions.contexts import context_of
 GENERATION_ENTRIES_MAX: Final = 32_768
 """The size of each of the two tables. Together they take about 7 MB."""
 
-_hash: Final = xxh3_64_intdigest
+_hash: Final[Callable[..., Any]] = xxh3_64_intdigest  # With `int`, compiled code would convert each hash twice.
 _DELETE: Final = 1
 _UNLISTED: Final = 2
 """Two values that take the place of a value's digest. `_DELETE` marks a delete, and `_UNLISTED` a write whose id a
@@ -48,10 +49,10 @@ class RecentOperations:
         self._clock = clock
         self._skew_ms = skew_ms
         self._grace_ms = grace_ms
-        self._ids: dict[int, int] = {}
+        self._ids: dict[Any, Any] = {}
         """Maps hash(key, operation id) to the digest of the written value. The digest is negated for a register's
         write, which consensus may not have accepted."""
-        self._older_ids: dict[int, int] = {}
+        self._older_ids: dict[Any, Any] = {}
         self._gaps: dict[int, float] = {}
         """Maps a key's hash to the time of its last *gap*: a merge that covered a write which this node never stored,
         so that its id is unknown here."""
@@ -62,12 +63,9 @@ class RecentOperations:
 
     def note(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
         """Remember that this node stores a write with this id."""
-        ids = self._ids
-        ids[_hash(key, operation)] = _DELETE if delete else _hash(value)
-        if len(ids) >= GENERATION_ENTRIES_MAX:
-            self._rotate_tables()
+        self._remember(key, operation, _DELETE if delete else _hash(value))
 
-    def _remember(self, key: bytes, operation: int, value_digest: int) -> None:
+    def _remember(self, key: bytes, operation: int, value_digest: Any) -> None:
         self._ids[_hash(key, operation)] = value_digest
         if len(self._ids) >= GENERATION_ENTRIES_MAX:
             self._rotate_tables()
@@ -116,7 +114,8 @@ class RecentOperations:
 
     def _value_digest(self, key: bytes, operation: int) -> int:
         name = _hash(key, operation)
-        return self._ids.get(name, 0) or self._older_ids.get(name, 0)
+        found: int = self._ids.get(name, 0) or self._older_ids.get(name, 0)
+        return found
 
     def has_proposed(self, key: bytes, request: PutRequest) -> bool:
         """True if this node has stored a register with the same write: the same id and the same value."""
@@ -197,7 +196,7 @@ class RecentOperations:
 
 
 def _digest(value: bytes, delete: bool) -> int:
-    return _DELETE if delete else _hash(value)
+    return _DELETE if delete else xxh3_64_intdigest(value)
 
 
 def _names_every_write(record: Record) -> bool:

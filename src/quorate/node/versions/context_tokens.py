@@ -15,7 +15,7 @@ Rejected: keeping contexts on the node, because every node must accept every con
 from __future__ import annotations
 
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
@@ -31,7 +31,6 @@ from quorate.node.retries.retention import SHORT_LIST_MAX
 from quorate.node.versions.contexts import without_unread_strings
 from quorate.storage.element_types import PARTIAL, ObservedReset
 
-_fields_of: Final[Callable[[Context], Any]] = msgspec.structs.astuple
 _VERSION: Final = b"\x01"
 _CHECK_BYTES: Final = 4
 _ROOMY_ENTRIES_MAX: Final = 300
@@ -95,12 +94,12 @@ def decode_context(token: str | bytes) -> Context:
     return renumbered_context(context) if is_format_1(payload[1:]) else context
 
 
-def _encoded(context: Context, resets: Sequence[ObservedReset]) -> bytes:
-    """The msgpack of `context` with `resets`. Trailing default fields are omitted, to keep usual tokens short."""
-    if resets or context.marks:
-        context = replace(context, marks=tuple(resets))
-    count = 7 if context.operations else 6 if context.shown is not None else 5 if resets else 4
-    return _encode(_fields_of(context)[: 9 if context.since or context.unread else count])
+def _encoded(context: Any, resets: Sequence[ObservedReset]) -> bytes:
+    """The msgpack of the `Context` with `resets`. Trailing default fields are omitted, to keep usual tokens short."""
+    fields = [context.clock, context.time, context.key_hash, context.ended, resets, context.shown, context.operations]
+    if context.since or context.unread:
+        return _encode([*fields, context.since, context.unread])
+    return _encode(fields if context.operations else fields[: 6 if context.shown is not None else 5 if resets else 4])
 
 
 def _with_resets(context: Context) -> bytes:

@@ -121,6 +121,10 @@ def _result_beside_others(
     return PutResult(context_after_put(new, replaced, own, name, since), len(new.siblings))
 
 
+def _is_one_value(record: Record) -> bool:
+    return len(record.siblings) == 1 and not record.siblings[0].ended and not record.elements
+
+
 def _spares_strings(change: Change) -> bool:
     return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
 
@@ -254,6 +258,9 @@ class NodeVersions(NewVersions):
             if last_write_wins and record is not None and record.elements:
                 keeps_elements = seen.clock
         kind, expiry_ms = self._kind_and_expiry(key, request, ttl_ms, replaces_all)
+        is_usual = seen is None and not (delete or request.repeated) and rules is HEALTHY
+        if is_usual and record is not None and _is_one_value(record):
+            return self._overwrite(record, marker, found[2], name, request, kind, expiry_ms)
         return self._add(
             found,
             name,
@@ -268,6 +275,18 @@ class NodeVersions(NewVersions):
             keeps_elements,
             rules,
         )
+
+    def _overwrite(
+        self, old: Record, marker: int, digest: int, name: int, request: PutRequest, kind: int, expiry_ms: int
+    ) -> Coordinated:
+        """The fast path of `_add`, with the same result: a put without a context replaces a single value."""
+        marker = marker if vouches(marker, self._epochs.floor, self._member) else 0
+        actor, marker = self._actor_of_put(old, marker, None)
+        time, clock = self._hybrid_clock.tick(self._clock.wall_ms(), old.siblings[0].time), old.clock.copy()
+        counter = clock[actor] = end_of_block(clock.get(actor, 0)) + 1
+        write = Sibling(actor, counter, time, request.value, request.content_type, kind, expiry_ms, request.operation)
+        new = Record(clock, [write])
+        return PutResult(client_context(new, name), 1), encode_record(new), marker, digest, True
 
     def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
         if request.delete:
