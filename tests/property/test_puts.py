@@ -16,12 +16,13 @@ from hypothesis import strategies as st
 
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, Dot, Record, check, decode_record
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, Dot, Record, decode_record
 from quorate.dynamo.versions.records import RecordStore
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.requests import PutRequest
 from quorate.node.versions.contexts import context_of
 from quorate.node.versions.new_versions import NodeVersions
+from quorate_testing.record_invariants import check
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster

@@ -6,6 +6,7 @@ A message that fails its checks raises `PeerError` before any handler sees it, a
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any
 
 from quorate.base.errors import PeerError
@@ -48,7 +49,7 @@ class Dispatch:
             if kind.checks_key:
                 self.add_check(kind, self._standard_checks.key_of)
             elif kind.check is not PeerMessage.check:
-                self.add_check(kind, _own_check(kind.check, self._standard_checks))
+                self.add_check(kind, partial(kind.check, checks=self._standard_checks))
 
     def add_check(self, kind: type, check: Check) -> None:
         """Run `check` on each arriving message of type `kind`, before its handler."""
@@ -103,10 +104,6 @@ def ignoring_age(handler: Callable[[int, Any], object]) -> Handler:
         handler(member, message)
 
     return handle
-
-
-def _own_check(check: Callable[[Any, Checks], None], checks: Checks) -> Check:
-    return lambda message: check(message, checks)
 
 
 def _refuse_nothing(member: int, message: Any, age_ms: float) -> bool:

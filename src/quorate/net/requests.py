@@ -54,10 +54,6 @@ class IdBlock:
     """An operation that also gets the replies to the `BLOCK_MASK` ids after its own, whose low bits are 0."""
 
 
-def _nothing(now_ms: float, late_ms: float) -> None:
-    pass
-
-
 class RequestTable:
     """The operations in flight by request id, and their timer wheel.
 
@@ -71,7 +67,7 @@ class RequestTable:
         scheduler: Scheduler,
         rng: Rng,
         on_stall: Callable[[float], None],
-        on_tick: Callable[[float, float], None] = _nothing,
+        on_tick: Callable[[float, float], None],
     ) -> None:
         self._clock = clock
         self._on_stall = on_stall

@@ -22,7 +22,7 @@ from quorate.client.policy.pauses import contention_pauses
 from quorate.client.values import Got
 from quorate.client.wire.commands import Key, whole_seconds
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.dynamo.versions.version_vectors import writes_since
+from quorate.dynamo.versions.version_vectors import writes_after
 from quorate.node.versions.context_tokens import decode_context
 
 Step = float | Callable[[Any], Any]
@@ -137,7 +137,7 @@ class Lease:
         """True if the lock's expiry is the only write since this client's last one, so no other client has held it."""
         if got or not got.context or monotonic() < self._ends_s:
             return False
-        return writes_since(decode_context(self._context).clock, decode_context(got.context).clock) == 1
+        return writes_after(decode_context(got.context).clock, decode_context(self._context).clock) == 1
 
 
 def _holder_of(got: Got) -> str:

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import PeerError
-from quorate.dynamo.versions.aliases import ALIAS_END, alias_of, aliased, restore_actors
+from quorate.dynamo.versions.aliases import ALIAS_END, aliased, restore_actors
 from quorate.dynamo.versions.record_types import (
     BY_BUCKET,
     EMPTY_CONTEXT,
@@ -46,8 +46,8 @@ __all__ = [
     "Record",
     "Sibling",
     "VersionVector",
-    "check",
     "decode_record",
+    "elements_in_order",
     "encode_record",
     "finish_decoding",
     "in_order",
@@ -104,13 +104,13 @@ def finish_decoding(record: Record) -> None:
             raise msgspec.DecodeError("no record: its siblings do not fit its clock")
         last = actor
     elements = record.elements
-    if elements and not _are_in_order(elements, clock):
+    if elements and not elements_in_order(elements, clock):
         raise msgspec.DecodeError("no record: its elements do not fit its clock")
     if has_aliases:
         restore_actors(record)
 
 
-def _are_in_order(elements: Elements, clock: VersionVector) -> bool:
+def elements_in_order(elements: Elements, clock: VersionVector) -> bool:
     """True if `elements` are sorted by name and dot, and `clock` covers them. This loop is on the hot path of
     writes."""
     last_name, last = b"", None
@@ -133,17 +133,3 @@ def record_of_peer(body: bytes) -> Record:
         return decode_record(body)
     except msgspec.DecodeError as error:
         raise PeerError(f"a peer sent a record that cannot be read: {error}") from error
-
-
-def check(record: Record) -> None:
-    """Assert the invariants of one record (for tests and the simulator)."""
-    dots = [sibling.dot for sibling in record.siblings]
-    assert dots == sorted(set(dots)), "siblings are ordered by dot, each dot once"
-    for actor, counter in dots:
-        assert 1 <= counter <= record.clock.get(actor, 0), "the clock covers each sibling"
-        is_last = counter == record.clock[actor] or alias_of(actor, counter) in record.clock
-        assert record.elements or is_last, "a sibling is the last event of its actor"
-    assert _are_in_order(record.elements, record.clock), (
-        "elements are ordered by name and dot, and the clock covers them"
-    )
-    assert all(counter >= 1 for counter in record.clock.values())

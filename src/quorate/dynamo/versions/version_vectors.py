@@ -26,11 +26,6 @@ def end_of_block(counter: int) -> int:
     return counter + -counter % BLOCK
 
 
-def writes_since(seen: VersionVector, clock: VersionVector) -> int:
-    """The number of puts by which `clock` is ahead of `seen`."""
-    return sum([end_of_block(count) - end_of_block(seen.get(actor, 0)) for actor, count in clock.items()]) // BLOCK
-
-
 def covers(clock: VersionVector, actor: Actor, counter: int) -> bool:
     """True if `clock` includes the write with the dot (actor, counter)."""
     return clock.get(actor, 0) >= counter

@@ -222,7 +222,9 @@ def test_the_wheel_reports_a_stall_before_it_reminds_anybody() -> None:
     world = World()
     ports = Ports(world)
     happened: list[str] = []
-    table = RequestTable(ports, ports, ports, lambda now_ms: happened.append(f"stall until {now_ms:.0f}"))
+    table = RequestTable(
+        ports, ports, ports, lambda now_ms: happened.append(f"stall until {now_ms:.0f}"), lambda *_: None
+    )
 
     class Reminded:
         def on_time(self) -> None:

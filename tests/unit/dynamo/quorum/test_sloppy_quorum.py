@@ -12,10 +12,11 @@ from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Write, Write
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.record import check, decode_record
+from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.node.plain.replacing import PlainPut
 from quorate.node.requests import PutRequest
+from quorate_testing.record_invariants import check
 from tests.planted_bugs import caught
 from tests.unit.small_cluster import SmallCluster
 

@@ -12,9 +12,10 @@ from quorate.dynamo.versions.actor import EpochCounter
 from quorate.dynamo.versions.dotted_version_vectors import context_of, live_siblings, sync
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.new_versions import NewVersions
-from quorate.dynamo.versions.record import check, decode_record, encode_record
+from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Context
 from quorate.dynamo.versions.values import Values
+from quorate_testing.record_invariants import check
 
 KEY = b"\x00\x00\x01bk"
 
