@@ -33,7 +33,7 @@ class Dispatch:
         """The original handlers of the message types that `screen` has wrapped."""
         self.newcomers: dict[int, bool] = {}
         """The connected peers that joined the cluster in a ring that this node has not received yet."""
-        self.refuses_newcomer: Callable[[int, Any, float], bool] = _refuse_nothing
+        self.refuses_newcomer: Callable[[int, Any, float], bool] = lambda member, message, age_ms: False
         """Called with each message from one of `newcomers`. If it returns True, the message is not handled."""
         self.replier = 0
         """The number of the member that sent the latest reply."""
@@ -104,10 +104,6 @@ def ignoring_age(handler: Callable[[int, Any], object]) -> Handler:
         handler(member, message)
 
     return handle
-
-
-def _refuse_nothing(member: int, message: Any, age_ms: float) -> bool:
-    return False
 
 
 def _screened(handler: Handler, refuses: Callable[[int, Any], bool]) -> Handler:

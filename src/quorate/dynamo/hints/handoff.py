@@ -144,7 +144,7 @@ class Handoff:
         granted = self._background.take(SLICE_HINTS, self._ports.clock.monotonic_ms())
         if granted < SLICE_HINTS:
             delivery.is_scheduled = True
-            self._ports.scheduler.call_later(self._background.delay_ms(), lambda: self._ask_again(delivery))
+            self._ports.scheduler.call_later(self._background.delay_ms(), lambda: self._step(delivery))
         if granted == 0:
             return
         try:
@@ -161,10 +161,6 @@ class Handoff:
         for stored_key, stored in page:
             delivery.after = stored_key
             self._hand_over(delivery, stored_key, stored)
-
-    def _ask_again(self, delivery: Delivery) -> None:
-        delivery.is_scheduled = False
-        self._pump(delivery)
 
     def _hand_over(self, delivery: Delivery, stored_key: bytes, stored: bytes) -> None:
         """Send a hint. A damaged hint is dropped instead, because it would make the replica close the connection."""

@@ -62,8 +62,6 @@ class BatchedGet(Batched):
 
 
 class GetBatch(Batch):
-    """Gets that ask one other replica."""
-
     def __init__(self, node: NodeContext, member: int) -> None:
         super().__init__(node, True, member)
         self.reads: list[tuple[bytes, int]] = []
