@@ -6,13 +6,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX, CONTEXT_ENTRIES_MAX, KEY_BYTES_MAX
+from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, Write
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage
-from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.messages import CODEC

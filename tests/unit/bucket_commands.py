@@ -52,6 +52,7 @@ def stored(cluster: MembershipCluster) -> int:
 
 def records_of(cluster: SmallCluster) -> list[RestoredRecord]:
     """What a backup of all nodes has, merged."""
+    cluster.apply_tails()
     streams = [
         sorted((key, unpack(key, stored)[2]) for (space, key), stored in engine.data.items() if space == Space.DATA)
         for engine in cluster.engines.values()

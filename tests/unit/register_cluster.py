@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.net.messages import PeerMessage
-from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.crdt.changes import ADD, Change
@@ -21,15 +21,15 @@ from tests.unit.small_cluster import SmallCluster
 
 
 class LossyCluster(SmallCluster):
-    """Messages about registers only pass between the nodes `heard`, and no proposals from the `silent`, or to the
-    `deaf`."""
+    """Runs consensus for each key. Its messages only pass between the nodes `heard`, and no proposals from the
+    `silent`, or to the `deaf`."""
 
     def __init__(self, size: int, **more: Any) -> None:
         self.heard = set(range(1, size + 1))
         self.silent: set[int] = set()
         self.deaf: set[int] = set()
         properties = BucketProperties(n=size, r=size // 2 + 1, w=size // 2 + 1, conflicts="none", strict=True, **more)
-        super().__init__(size, defaults=properties)
+        super().__init__(size, defaults=properties, level=9)
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         lost = isinstance(message, RegisterAccept) and (sender in self.silent or target in self.deaf)

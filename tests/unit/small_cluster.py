@@ -12,7 +12,7 @@ import msgspec
 
 from quorate.base import node_ports
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, GROUPS_LEVEL
 from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
@@ -22,6 +22,7 @@ from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
 from quorate.net.messages import PeerMessage
+from quorate.node.groups.service import in_leader_order
 from quorate.node.membership.create import create_ring
 from quorate.node.membership.metadata import ClusterMetadata, to_value
 from quorate.node.membership.paxos.protocol import RingValue
@@ -351,9 +352,12 @@ class SmallCluster:
     # --- what a test looks at ---
 
     def preference_list(self, key: bytes) -> tuple[list[int], list[int]]:
-        """(homes, fallbacks) of a key of bucket b."""
+        """(replicas, fallbacks) of a key of bucket b. A replica group's leader comes first."""
         placement = next(iter(self.nodes.values())).coordinator.place(self.bucket_view(), b"b", key)[1]
-        return list(placement.read_replicas), list(placement.fallbacks)
+        replicas = placement.read_replicas
+        if self.bucket_view().serialised and next(iter(self.nodes.values())).level() >= GROUPS_LEVEL:
+            replicas = in_leader_order(tuple(sorted(replicas)))
+        return list(replicas), list(placement.fallbacks)
 
     def bucket_view(self) -> BucketView:
         return next(iter(self.nodes.values())).view.bucket(b"b")
@@ -405,8 +409,15 @@ class SmallCluster:
         assert isinstance(result, GetResult), result
         return sorted(sibling.value for sibling in result.siblings)
 
+    def apply_tails(self) -> None:
+        """Let the replica groups store their entries, as far as they can."""
+        for _ in range(30):
+            if any(self.ports[number].alive and node.storage.tails.busy for number, node in self.nodes.items()):
+                self.world.run(10)
+
     def bodies(self, key: bytes) -> list[bytes | None]:
         """What each node's engine holds of a key of bucket b, without the local marker."""
+        self.apply_tails()
         found = []
         for number in self.nodes:
             body = None

@@ -27,6 +27,8 @@ class SourceFile(NamedTuple):
         parts = Path(self.path).parts
         if parts[2:4] == ("compat", "startup"):  # The one part of `compat` that does IO.
             return "server"
+        if parts[2:4] == ("compat", "per_key"):
+            return "node"
         layer = parts[2] if len(parts) > 3 else Path(self.path).stem
         return f"{TESTING}.{layer}" if parts[1] == TESTING else layer
 

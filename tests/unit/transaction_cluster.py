@@ -80,6 +80,7 @@ class TransactionCluster(MembershipCluster):
 
     def stop_before(self, node: int, action: int) -> list[Callable[[], None]]:
         """The node keeps its steps with this action to itself. Calling what the list collects sends them late."""
+        self.use_intents(node)
         put, kept = self.nodes[node].put, list[Callable[[], None]]()
 
         def keep(request: PutRequest, reply: Any) -> None:
@@ -91,12 +92,19 @@ class TransactionCluster(MembershipCluster):
         self.send_steps_by(node, keep)
         return kept
 
+    def use_intents(self, node: int) -> None:
+        """The node commits as if its transactions spanned replica groups."""
+        self.nodes[node].transactions()._one_round.put_for = lambda request: None
+
     def send_steps_by(self, node: int, put: Callable[[PutRequest, Any], None]) -> None:
         """The steps of the node's own transactions go to `put`. A compiled coordinator cannot be patched itself."""
         committer: Any = self.nodes[node].transactions()
         coordinator = self.nodes[node].coordinator
         parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage")}
-        committer._node = committer._commit_records._node = SimpleNamespace(put=put, **parts)
+        parts["place"] = coordinator.place
+        committer._node = committer._commit_records._node = committer._one_round._node = SimpleNamespace(
+            put=put, **parts
+        )
 
     def interrupt(self, node: int, action: int, commands: Commands = TRANSFER) -> None:
         """Kill the coordinator of a transaction just before that step."""
@@ -106,6 +114,7 @@ class TransactionCluster(MembershipCluster):
         self.kill(node)
 
     def pending(self) -> list[Pending]:
+        self.apply_tails()
         alive = [node for number, node in self.nodes.items() if self.ports[number].alive]
         return [pending for node in alive for pending in node.storage.registers.open.values()]
 

@@ -20,6 +20,8 @@ from typing import Final
 
 FEATURE_LEVEL_MIN: Final = 9
 """The lowest level at which a node runs."""
+GROUPS_LEVEL: Final = 10
+"""From this level on, replica groups serve `conflicts=none` buckets."""
 FEATURE_LEVEL_MAX: Final = 10
 
 UPGRADE_ADVICE: Final = (

@@ -149,6 +149,12 @@ CONTENDED_KEYS_MAX: Final = 10_000
 """How many contended keys a node remembers. Above this number, it forgets them all."""
 ISOLATED_KEYS_MAX: Final = 10_000
 """The most keys that one transaction or script may use."""
+ONE_ROUND_KEYS_MAX: Final = 256
+"""A transaction within one replica group commits in one round if it uses at most this many keys."""
+ONE_ROUND_WRITES_BYTES_MAX: Final = 1 * MIB
+"""It must also write at most this much, or it commits in several rounds."""
+ONE_ROUND_RECORDS_BYTES_MAX: Final = 8 * MIB
+"""It must also find at most this much in its keys."""
 ATOMIC_COMMAND_KEYS_MAX: Final = 1_000
 """An MGET, EXISTS, MSET or DEL with more keys than this avoids locking them, so that other writers do not time out."""
 TRANSACTION_REPLIES_BYTES_MAX: Final = COMMAND_BYTES_MAX

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.compat.per_key import messages as per_key
 from quorate.dynamo.gossip import gossip as gossip_protocol
 from quorate.dynamo.gossip import messages as gossip
 from quorate.dynamo.quorum import messages as quorum
@@ -15,6 +16,7 @@ from quorate.node.buckets import messages as buckets
 from quorate.node.consensus import messages as consensus
 from quorate.node.crdt import messages as crdt
 from quorate.node.expiry import messages as expiry
+from quorate.node.groups import messages as groups
 from quorate.node.indexes import messages as indexes
 from quorate.node.leases import messages as leases
 from quorate.node.listing import messages as listing
@@ -31,6 +33,7 @@ from quorate.node.tombstones import messages as tombstones
 from quorate.node.transactions import messages as transactions
 
 CODEC: Final = Codec(
+    per_key,
     gossip,
     quorum,
     repair,
@@ -41,6 +44,7 @@ CODEC: Final = Codec(
     consensus,
     crdt,
     expiry,
+    groups,
     indexes,
     leases,
     listing,

@@ -20,6 +20,8 @@ from quorate.base.measures import Measures
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
+from quorate.compat.per_key.acceptor import Acceptor
+from quorate.compat.per_key.settling import Settling
 from quorate.dynamo.gossip.health import Health
 from quorate.dynamo.quorum.forward_target import ForwardTarget
 from quorate.dynamo.quorum.load import Load
@@ -39,8 +41,6 @@ from quorate.net.waits import run
 from quorate.node.batches.batch_replica import BatchReplica
 from quorate.node.buckets.dropped_buckets import DroppedBuckets
 from quorate.node.buckets.vacant_buckets import VacantBuckets
-from quorate.node.consensus.acceptor import Acceptor
-from quorate.node.consensus.settling import Settling
 from quorate.node.consensus.votes import RegisterVotes
 from quorate.node.crdt import open_puts
 from quorate.node.crdt.messages import ReadAfterPuts
@@ -136,6 +136,7 @@ class Node:
         """Implements `PeerHandler.on_message`. Binding the dispatcher's method directly saves one call per message."""
         rings.on_message = self.on_message
         self.coordinator = Router(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
+        self.groups = self.coordinator.group_path.groups
         self.incarnations = Incarnations(self.coordinator, self.on_disk_failed)
         self.replica = ExtendedReplica(self.coordinator)
         self.scanner = Scanner(self.coordinator)
@@ -185,6 +186,7 @@ class Node:
         self.health.start()
         self.peers.clocks.start()
         Settling(self.ports, self.coordinator, self.storage.registers.promises).look()
+        self.groups.start()
         self.recovery.start()
         self.dropped_buckets.on_ring()
         self._vacant_buckets.on_ring()
@@ -211,6 +213,7 @@ class Node:
         self._vacant_buckets.stop()
         self.indexes.stop()
         self.notifications.expiries.stopped = True
+        self.groups.stop()
         self.storage.commits.flush()
         self.incarnations.stop()
         stop_trees(self.ports.engine, self.read_only_mode, self.storage)
@@ -269,6 +272,7 @@ class Node:
         self.handoff.on_disconnected(member)
         self.page_transfer.on_disconnected(member)
         self.peers.detector.on_disconnected(member, now_ms)
+        self.groups.on_disconnected(member)
         self.peers.requests.on_disconnected(member)
         self._committer.watches.on_disconnected(member)
         self.notifications.renew()
@@ -377,7 +381,7 @@ class Node:
     # --- inside ---
 
     def _state(self) -> StoreState:
-        empty = self.storage.trees.empty() and not self.storage.hints.by_replica
+        empty = self.storage.trees.empty() and not self.storage.hints.by_replica and not self.storage.tails.busy
         stamps, wall_ms = self.storage.stamps.stamps, self.ports.clock.wall_ms()
         return StoreState(empty, stamps, self.handoff.owes(), self.view.version, wall_ms)
 
@@ -417,7 +421,10 @@ class Node:
         self.handoff = NodeHandoff(self.coordinator)
         self.handoff.on_served = introductions.begin
         self.health = Health(ports, peers, load, self.handoff.wake)
-        self.anti_entropy = NodeAntiEntropy(self.coordinator, ring_service.plan_bootstrap, self.handoff.delivers_to)
+        self.anti_entropy = NodeAntiEntropy(
+            self.coordinator, ring_service.plan_bootstrap, self.groups.loads, self.handoff.delivers_to
+        )
+        ring_service.plan_driver.undrained = self.groups.undrained
         self._repair = Repair(self.coordinator, self.anti_entropy)
         restoring = Restoring(self.coordinator)
         self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.take, restoring.hold
@@ -426,9 +433,10 @@ class Node:
         self.sweep = Sweep(self.coordinator, self.collector)
         ring_service.departure.left = lambda: len(self.sweep.kept_no_more())
         self.register_votes = RegisterVotes(ports, view, peers, rings, storage, bootstrap, ring_service.decisions)
+        introductions.on_state.append(self.register_votes.on_peer_state)
         self.greet, self.on_greeting = self.incarnations.greet, self.incarnations.on_greeting
         self.ask = self.incarnations.ask
-        ring_service.on_ring = [self.missed.on_ring, self.anti_entropy.on_ring, self.sweep.on_ring]
+        ring_service.on_ring = [self.groups.on_ring, self.missed.on_ring, self.anti_entropy.on_ring, self.sweep.on_ring]
         self.held_keys = HeldKeys(self.coordinator, self.missed.meet)
         self.staleness = Staleness(self.coordinator).ask
         self.readiness = Readiness(self.coordinator, ring_service.gossip.facts_of)
@@ -440,6 +448,7 @@ class Node:
             ring_service.out_of_touch,
             self.readiness.lacking,
         )
+        self.inspection.groups = self.groups.report
         self.lacking = self.readiness.lacking
         self.status = self.inspection.status
         self.report = self.inspection.report
@@ -456,9 +465,11 @@ class Node:
         return None if self.view.bucket_of(key).serialised else self.storage.records.previous(key)[0]
 
     def _make_transactions(self) -> None:
-        self.backup_pause = BackupPause(self.ports, self.storage.registers)
+        self.backup_pause = BackupPause(self.ports, self.storage)
         node, consensus = self.coordinator, self.coordinator.consensus
-        self._committer = Committer(node, consensus.deliveries, node.leases.origin_nodes, self.backup_pause)
+        self._committer = Committer(
+            node, self.groups, consensus.deliveries, node.leases.origin_nodes, self.backup_pause
+        )
         self.recovery = Recovery(node, consensus.lock_table, self.backup_pause)
         self.snapshots = SnapshotService(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish
@@ -497,7 +508,7 @@ class Node:
             **self.register_votes.handlers(),
             Introduction: lambda member, message, age_ms: self.introductions.on_introduction(member, message),
             IntroductionReply: on_reply,
-            Scan: self.scanner.on_scan,
+            Scan: self.storage.tails.after_applying(self.scanner.on_scan),
             ForwardGet: forwarded,
             ForwardPut: forwarded,
             ForwardExpiry: forwarded,

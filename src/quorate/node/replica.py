@@ -22,6 +22,7 @@ from quorate.dynamo.quorum.messages import (
     Conflict,
     ForwardReply,
     HintedWrite,
+    Read,
     ReadReply,
     Write,
     WriteReply,
@@ -203,6 +204,19 @@ class ExtendedReplica(Replica):
         return None if found is None else conflict_if_paged(key, merged, flags, found)
 
     # --- Reads of registers ---
+
+    def on_read(self, member: int, message: Read, age_ms: float) -> None:
+        tails = self._storage.tails
+        if tails.busy and tails.has_key(message.key):
+            tails.when_key_applied(message.key, partial(self._on_applied, member, message, age_ms))
+        else:
+            super().on_read(member, message, age_ms)
+
+    def _on_applied(self, member: int, message: Read, age_ms: float, is_applied: bool) -> None:
+        if is_applied:
+            super().on_read(member, message, age_ms)
+        else:
+            self._send(member, ReadReply(message.id, Status.NOT_READY))
 
     def _may_answer(self, key: bytes) -> bool:
         view = self._node.view

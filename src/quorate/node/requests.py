@@ -86,7 +86,8 @@ class ForwardPut(ForwardPlainPut, frozen=True, tag=6):
 
     def weigh(self) -> int:
         request = self.request
-        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + weigh_elements(request.changes)
+        size_bytes = len(request.value) + (0 if request.step is None else len(request.step.puts))
+        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + size_bytes + weigh_elements(request.changes)
 
     def check(self, checks: Checks) -> None:
         if not are_possible(self.request.changes):

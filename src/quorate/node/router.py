@@ -6,7 +6,7 @@ A bucket is either always writable, as in the Dynamo paper, or has `conflicts=no
 |---|---|---|
 | plain | whole values in always-writable buckets, and all gets there | `node.plain.path` |
 | merging | writes of counters and collections in always-writable buckets | `node.crdt.path` |
-| consensus | everything in `conflicts=none` buckets (`bucket.serialised`) | `node.consensus.path` |
+| consensus | everything in `conflicts=none` buckets (`bucket.serialised`) | `node.groups.path` |
 
 Each path extends the paper's coordinator, `dynamo.quorum.coordinator`. A change of a TTL becomes a put under
 `conflicts=none`, and otherwise runs in `node.expiry.operation`.
@@ -22,9 +22,11 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.keyspace import bucket_name
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.compat.per_key.path import PerKeyPath
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.load import Load
@@ -34,12 +36,14 @@ from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
+from quorate.node.consensus.completions import Deliveries
 from quorate.node.consensus.expiry import change_register_expiry
 from quorate.node.consensus.path import ConsensusPath
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import KeyQueues, WaitingRequest
 from quorate.node.crdt.path import MergingPath
 from quorate.node.expiry.operation import ExpiryOperation, ExpiryReply
+from quorate.node.groups.path import GroupPath
 from quorate.node.leases.service import Leases
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.view import NodeView
@@ -49,6 +53,7 @@ from quorate.node.plain.replacing import PlainPut
 from quorate.node.requests import PutRequest
 from quorate.node.storage import NodeStorage
 from quorate.node.store import ExpiryRequest
+from quorate.node.transactions.lock_table import LockTable
 
 
 class Router(NodeContext):
@@ -72,8 +77,14 @@ class Router(NodeContext):
         self.lone_writes = LoneWrites(self)
         self._plain = PlainPath(self, self.live_buckets, self.lone_writes, self.leases.requeuer)
         self._merging = MergingPath(self, self.live_buckets, self.lone_writes, self.leases)
-        self.consensus = ConsensusPath(self, self.live_buckets, self.lone_writes, self.leases)
+        shared = LockTable(self), Deliveries(ports.number)
+        self._per_key = PerKeyPath(self, self.live_buckets, self.lone_writes, self.leases, *shared)
+        self.group_path = GroupPath(self._per_key, self.lone_writes)
         self.coordinator = self._plain
+
+    @property
+    def consensus(self) -> ConsensusPath:
+        return self.group_path if self.view.level >= GROUPS_LEVEL else self._per_key
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
         traffic = self.load.traffic

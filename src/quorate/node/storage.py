@@ -20,6 +20,7 @@ from quorate.node.buckets.lone_spans import LoneSpans
 from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.crdt.arrivals import Arrivals
 from quorate.node.crdt.decoded_records import DecodedRecords
+from quorate.node.groups.tail_store import TailStore
 from quorate.node.leases.completion_store import CompletionStore
 from quorate.node.membership.view import NodeView
 from quorate.node.pages.replica.store import PageStore
@@ -56,6 +57,7 @@ class NodeStorage(Storage):
         )
         self.on_merged: Callable[[bytes], None] | None = None
         """Called with each key that a copy from repair, a restore or another region has changed for readers."""
+        self.tails = TailStore(ports, view, self.commits, self.records, self.registers)
         self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)
 

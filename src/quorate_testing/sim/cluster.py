@@ -124,9 +124,10 @@ class Cluster:
         table: BucketTable | None = None,
         skew_ms: float = 200.0,
         level: int = 0,
+        may_upgrade: bool = False,
     ) -> None:
         """`table`: what buckets declare at first, if that is not `defaults` for all. `skew_ms`: how far a clock may be
-        off. `level`: the feature level; 0 for the highest."""
+        off. `level`: the feature level; 0 for the highest. With `may_upgrade`, some seeds then begin one lower."""
         self.loop = loop
         self._skew_ms = skew_ms
         self.defaults = defaults
@@ -142,7 +143,7 @@ class Cluster:
         numbers = list(range(1, nodes + 1))
         founding_ring = make_ring(nodes, defaults.n, self.layout)
         metadata = ClusterMetadata(staged(founding_ring), table or table_with(defaults))
-        self.level = max(level, FEATURE_LEVEL_MIN) if level else FEATURE_LEVEL_MAX
+        self._choose_level(level, may_upgrade)
         self.founding = to_value(metadata.at_level(self.level), 0)
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.gone_by_now = self._gone_by_now
@@ -166,6 +167,11 @@ class Cluster:
     def pins(self) -> bool:
         """True if the workload should use `placement=together`."""
         return self.level == FEATURE_LEVEL_MAX and self.streams.stream("placement").chance(0.25)
+
+    def _choose_level(self, level: int, may_upgrade: bool) -> None:
+        self.upgrades = may_upgrade and not level and self.streams.stream("upgrade").chance(0.2)
+        """True if the workload should raise the feature level while it runs."""
+        self.level = max(level, FEATURE_LEVEL_MIN) if level else FEATURE_LEVEL_MAX - self.upgrades
 
     def placement_of(self, bucket: str) -> dict[str, str]:
         """The `placement` that a workload gives a bucket, or with "" the defaults. Empty for most seeds."""

@@ -412,7 +412,7 @@ def agreed_values(cluster: ConversionCluster) -> list[bytes]:
 
 def with_lost_proposal(later: PutRequest) -> tuple[ConversionCluster, bytes]:
     """The counter was 1000. The backup has an increment on one replica, and the others have decided `later`."""
-    cluster = started(3, "none")
+    cluster = started(3, "none", level=9)  # Replica groups store no undecided write.
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
     cluster.muted = {second, third}

@@ -18,7 +18,7 @@ from quorate.cli.connections import bulk_client
 from quorate.cli.import_export import exporter
 from quorate.cli.import_export.commands import export_command
 from quorate.client.wire.protocol import Command
-from quorate.node.consensus.messages import RegisterAccept
+from quorate.compat.per_key.messages import RegisterAccept
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
 from quorate.node.transactions.messages import SnapshotStep
@@ -188,7 +188,7 @@ def test_a_commit_that_outlasts_the_drain_cannot_go_on_between_the_pins() -> Non
 
 
 def test_a_commit_of_one_replica_stays_whole_if_that_replica_is_lost_meanwhile() -> None:
-    cluster = pair()
+    cluster = pair(level=9)
     kept = cluster.stop_before(1, COMMIT)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
     cluster.run_until(lambda: bool(kept))
@@ -375,7 +375,7 @@ def test_a_key_whose_lifetime_is_extended_after_the_pins_is_not_missing() -> Non
 
 
 def test_all_parts_of_a_collection_have_one_version_if_a_replica_is_lost_between_them() -> None:
-    cluster = pair()
+    cluster = pair(level=9)
     cluster.client(1).call("SADD", "b:set", "old")
     cluster.world.run(2_000)
     transmit, proposers = cluster.transmit, list[int]()

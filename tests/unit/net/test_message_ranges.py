@@ -24,6 +24,9 @@ LIMITED_BY_THE_FRAME = [
     "Context.clock",
     "Intent.version",
     "Step.keys",
+    "Promise.entries",
+    "Accept.entries",
+    "Entry.records",
     "GetResult.siblings",
     "Collection.elements",
 ]

@@ -147,6 +147,8 @@ def _forbidden(layer: str, name: str) -> str:
         return ""
     if name.startswith(f"{PACKAGE}.compat.startup"):
         rest = "server"
+    if name.startswith(f"{PACKAGE}.compat.per_key"):
+        rest = "node"
     target = rest.partition(".")[0]
     if top == TESTING:
         target = f"{TESTING}.{target or '__init__'}"

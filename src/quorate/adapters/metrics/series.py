@@ -194,6 +194,12 @@ SERIES: tuple[Series, ...] = (
         _one(lambda facts: facts.report.get("open_intents", 0)), (),
         "Above 0 without load: a majority of some key's replicas is unreachable. See `quorate status`.",
     ),
+    Series(
+        "quorate_groups_led", "gauge", "Replica groups of `conflicts=none` keys that this node leads.",
+        _one(lambda facts: len(facts.report.get("groups", {}).get("leading", ()))),
+    ),
+    _counted("quorate_group_takeovers_total", "group_takeovers", "Times that this node began to lead a replica group.",
+             "Rising without restarts or changes of the ring: a node or link keeps failing."),
     _counted("quorate_intents_recovered_total", "intents_recovered",
              "Intents of dead or stalled coordinators that this node has resolved in the background."),
     # Metrics of hinted handoff.

@@ -117,6 +117,10 @@ def _print_status(document: dict[str, Any], each: bool) -> None:
     for name, workers in sorted(hosts_of(members, each), key=lambda host: is_healthy(host[1], opinions)):
         table.add_row(*status_row(name, workers, opinions, document["partitions"]))
     show_table(table, by_importance=True)
+    if led := {
+        name: len(one["groups"]["leading"]) for name, one in reports.items() if one.get("groups", {}).get("leading")
+    }:
+        show_line("leaders of conflicts=none keys: " + ", ".join(f"{name} ({count})" for name, count in led.items()))
     print_regions(document)
     if reports[seen_by]["state"] == "up" and not any(map(is_refused, warnings)):
         show_line(f"freshness, as {seen_by} has measured it: {staleness_text(document['staleness'])}")

@@ -26,11 +26,14 @@ class GatherOperation:
         self.id = peers.requests.open(self, timeout_ms)
 
     def send(self, questions: Mapping[int, PeerMessage]) -> None:
-        """Send each member its message. Every message must carry this operation's `id`."""
+        """Send each member its message. Every message must carry this operation's `id`.
+
+        A question to this node itself is not sent: the caller passes its answer to `on_reply`.
+        """
         self.awaited = list(questions)
         for member, message in questions.items():
             self.reply_kinds = message.replies
-            if not self._peers.send(member, message):
+            if member != self._peers.own_number and not self._peers.send(member, message):
                 self.awaited.remove(member)
         self._check()
 

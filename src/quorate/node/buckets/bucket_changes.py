@@ -78,7 +78,7 @@ class BucketChanges:
     def __init__(self, node: NodeContext, decisions: RingDecisions, scanner: Scanner, traces: TraceSurvey) -> None:
         self._traces = traces
         self._scanner = scanner
-        self._hints = node.storage.hints
+        self._storage = node.storage
         self._ports = node.ports
         self._view = node.view
         self._peers = node.peers
@@ -231,7 +231,7 @@ class BucketChanges:
         ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
         while True:
             version = self._view.version
-            found = await survey(self._ports, self._view, self._peers, self._scanner, self._hints, bucket)
+            found = await survey(self._ports, self._view, self._peers, self._scanner, self._storage, bucket)
             suffices = found.empty is not None or _may_plan(self._view.metadata)
             if (suffices and not self._needed(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return found

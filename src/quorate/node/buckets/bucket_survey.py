@@ -13,7 +13,6 @@ from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.net.messages import Status
 from quorate.net.waits import pause, together
@@ -21,6 +20,7 @@ from quorate.node.listing.messages import SCAN_PARTITIONS_MAX, Scan, ScannedPart
 from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.view import NodeView
 from quorate.node.reports.messages import StatusRequest
+from quorate.node.storage import NodeStorage
 
 TIMEOUT_MS: Final = 1_000
 
@@ -34,7 +34,7 @@ class Survey(NamedTuple):
 
 
 async def survey(
-    ports: Ports, view: NodeView, peers: Peers, scanner: Scanner, hints: HintStore, bucket: bytes
+    ports: Ports, view: NodeView, peers: Peers, scanner: Scanner, storage: NodeStorage, bucket: bytes
 ) -> Survey:
     """Ask all reachable members whether `bucket` is empty. `DEFAULTS` asks about all buckets."""
     asked = [member for member in view.other_numbers if peers.usable(member)]
@@ -47,7 +47,7 @@ async def survey(
         # or recently deleted.
         return Survey(absent, False)
     # Check hints before records. A hint that is delivered between the two checks is then seen at least once.
-    awaiting = peers.names(list(hints.by_replica))
+    awaiting = peers.names(list(storage.hints.by_replica))
     for reply in reports.values():
         awaiting += msgspec.json.decode(reply.report)["hints"]["homes"]
     if not set(awaiting) <= set(peers.names(absent)):
@@ -57,6 +57,8 @@ async def survey(
     for first in range(0, partitions, SCAN_PARTITIONS_MAX):
         positions = [ScanPosition(one, b"") for one in range(first, min(first + SCAN_PARTITIONS_MAX, partitions))]
         scans.append(Scan(0, TIMEOUT_MS, view.version, listed, b"", positions, 1))
+    if not await storage.tails.applied(listed):
+        return Survey(absent, None)
     try:
         for scan in scans:
             if not _lists_nothing(scan, scanner.scan(scan)):

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_prefixes, is_storage_key
+from quorate.base.keyspace import ALL_BUCKETS, bucket_prefixes, is_storage_key
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
     REQUEST_TIMEOUT_MAX_MS,
@@ -103,6 +103,8 @@ class Conversion:
             await admission(self._ports, self._background, chunk.count // SCAN_RECORDS_PER_OPERATION)
             await self._wait_to_continue(rank, 0)
 
+        while not await self._storage.tails.applied(bucket if bucket != DEFAULTS else ALL_BUCKETS):
+            await self._wait_to_continue(rank, RETRY_MS)
         try:
             await self._spread_hints(rank, pace)
             async for chunk in self._streamer.records(self._ranges(bucket), pace):

@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.gossip.answers import answers
 from quorate.net.waits import pause, run, survive
 from quorate.node.buckets.late_writes import LateWrites
@@ -108,7 +109,7 @@ class DroppedBuckets:
 
     async def _pass(self) -> bool:
         """Remove the records of all deleted or replaced buckets. False if the pass must be repeated."""
-        complete = True
+        complete = await self._storage.tails.applied(ALL_BUCKETS)
         async for prefix in self._streamer.buckets():
             if self._view.bucket_epochs.is_dropped(prefix[3:]):
                 complete &= await self._clear(prefix)

@@ -36,7 +36,7 @@ from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.requests import PutRequest
-from quorate.node.transactions.protocol import COMMIT, GUARD, NO_VERSION, PREPARE, RESERVE, is_ordinary
+from quorate.node.transactions.protocol import COMMIT, COMMIT_ALL, GUARD, NO_VERSION, PREPARE, RESERVE, is_ordinary
 
 Reply = Callable[[Any], None]
 
@@ -55,7 +55,7 @@ def is_refusal(result: object) -> bool:
 def _needs_live(request: GetRequest | PutRequest) -> bool:
     """True if the request must be refused in a retired bucket epoch. False for the steps that finish a transaction."""
     step = request.step if isinstance(request, PutRequest) else None
-    return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, RESERVE)
+    return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, COMMIT_ALL, RESERVE)
 
 
 def _begins_a_write(put: PutRequest) -> bool:
@@ -64,7 +64,7 @@ def _begins_a_write(put: PutRequest) -> bool:
     if put.origin_node is not None and not takes_data(put.changes):
         return False
     if put.step is not None and not is_ordinary(put.step):
-        return put.step.action in (PREPARE, COMMIT)
+        return put.step.action in (PREPARE, COMMIT, COMMIT_ALL)
     is_never_met = put.condition == IF_UNCHANGED and put.context is not None and put.context.clock == NO_VERSION
     return put.delivery is None or not is_never_met
 
@@ -90,7 +90,7 @@ class LiveBuckets:
             self._when_open(request, reply, remaining_ms)
             return None
         if not table.is_retired(request.bucket):
-            return self._with_own_context(request), reply
+            return self.with_own_context(request), reply
         may_be_done = request.delivery is not None and request.delivery.attempt > 0
         is_table = request.bucket.startswith(BUCKET_PREFIX)
         stays = may_be_done or (is_table and (remaining_ms > 0 or request.delivery is not None))
@@ -100,7 +100,7 @@ class LiveBuckets:
         live = replace(request, bucket=table.live(request.bucket))
         if not is_table:
             reply = partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
-        return self._with_own_context(live), reply
+        return self.with_own_context(live), reply
 
     def _when_open(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
         """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_WAIT_MS`. Forwarded writes
@@ -169,7 +169,7 @@ class LiveBuckets:
         else:
             reply(result)
 
-    def _with_own_context(self, request: PutRequest) -> PutRequest:
+    def with_own_context(self, request: PutRequest) -> PutRequest:
         """If the put's context was read before the bucket was deleted or replaced, swap it for one that matches no
         version. The old vector clock says nothing about the bucket's new contents."""
         seen = request.context

@@ -22,7 +22,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
-from quorate.base.keyspace import bucket_name, bucket_of_storage_key, bucket_prefixes, prefix_end
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key, bucket_prefixes, prefix_end
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.ring.buckets import BucketSettings
@@ -159,7 +159,7 @@ class VacantBuckets:
 
     async def _vacant_here(self, names: list[bytes], version: int) -> list[bytes]:
         node = self._node
-        if self._view.version < version or not self._is_settled():
+        if self._view.version < version or not await node.storage.tails.applied(ALL_BUCKETS) or not self._is_settled():
             return []
         used = {bucket_name(bucket_of_storage_key(key)) for key in node.queues.waiting}
         try:

@@ -1,6 +1,7 @@
-"""Consensus for `conflicts=none` buckets: each key is a *register* that a majority of its replicas changes by CASPaxos.
+"""The records of `conflicts=none` buckets, called *registers*, and what requests do to them.
 
-Read `registers` first, then `proposer` and `acceptor`. Invariants:
+A majority of a key's replicas decides each write (`node.groups`). Read `registers` first, then `register_values`.
+Invariants:
 
 - A register's decided values form one sequence, and clients see only decided values.
 - The record is the register's whole state. Of two copies, the one with the higher ballot wins.

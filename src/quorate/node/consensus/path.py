@@ -1,7 +1,8 @@
-"""Coordinates gets and writes of *registers*, the `conflicts=none` keys, which change by Paxos (`registers`).
+"""What replica groups (`node.groups.path`) and release 0.10's consensus (`compat.per_key.path`) do alike with a
+request.
 
-Writes wait in their key's queue at its first usable replica, the proposer. A get needs no proposer if a majority of the
-replicas hold the same decided value.
+Writes wait in their key's queue at the *proposer*, the replica that runs them: in a group, its leader. A get needs no
+proposer if a majority of the replicas store the same decided value.
 """
 
 from __future__ import annotations
@@ -12,18 +13,15 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import DONE
 from quorate.dynamo.quorum.jobs import Get, Put
-from quorate.dynamo.quorum.requests import GetReply, GetRequest
+from quorate.dynamo.quorum.requests import GetReply
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.consensus.completions import Deliveries
-from quorate.node.consensus.proposer import RegisterOperation
 from quorate.node.consensus.registers import is_being_written
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
@@ -35,14 +33,22 @@ from quorate.node.plain.get import ExtendedGet, result_of
 from quorate.node.plain.put import WITHOUT_CONFLICTS
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.lock_table import LockTable
-from quorate.node.transactions.protocol import RESERVE, is_ordinary
+from quorate.node.transactions.protocol import RESERVE, is_ordinary, is_repeatable
 
 
 class ConsensusPath(OrderedPath):
-    def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, leases: Leases) -> None:
+    def __init__(
+        self,
+        node: NodeContext,
+        live_buckets: LiveBuckets,
+        lone_writes: LoneWrites,
+        leases: Leases,
+        lock_table: LockTable,
+        deliveries: Deliveries,
+    ) -> None:
         super().__init__(node, live_buckets, lone_writes, leases)
-        self.lock_table: Final = LockTable(node)
-        self.deliveries: Final = Deliveries(node.ports.number)
+        self.lock_table: Final = lock_table
+        self.deliveries: Final = deliveries
 
     def get(self, get: Get) -> None:
         get.r = max(get.r, get.bucket.r)  # Always ask a majority: fewer replicas could miss the last write.
@@ -62,14 +68,8 @@ class ConsensusPath(OrderedPath):
         operation.start(get.reply)
 
     def read_at_proposer(self, key: bytes, timeout_ms: int, is_forwarded: bool, reply: GetReply) -> None:
-        """Read a register whose replicas disagree, because a write is running or was interrupted."""
-        _, name, own_key = split_storage_key(key)
-        get = Get(self.view.bucket(name), GetRequest(name, own_key), reply)
-        if is_forwarded or self.peers.in_order(get.placement.read_replicas)[:1] == [self.ports.number]:
-            self.node.queues.do(key, get.request, get.r, timeout_ms, reply)
-        else:
-            get.timeout_ms = timeout_ms
-            self._forward_get(get)
+        """Read a key where its writes run, because its replicas disagree or a write is under way."""
+        raise NotImplementedError
 
     def coordinate_put(self, put: Put) -> None:
         request = request_of(put)
@@ -88,18 +88,21 @@ class ConsensusPath(OrderedPath):
                 others.append(one)
         admitted = self.lock_table.admit(key, others)
         if admitted:
-            RegisterOperation(self.node, self.live_buckets, self.lock_table, key, admitted, done).start()
+            self._start(key, admitted, done)
         else:
             done(key)
 
-    def _new_forward(self, put: Put) -> ForwardOperation:
+    def _start(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
+        raise NotImplementedError
+
+    def _number(self, put: Put) -> None:
+        """Number a write, so that the register recognises a repeat (`completions`). Transaction steps need no
+        number."""
         node, request = self.node, request_of(put)
-        # Number the write, so that the register recognises a repeat (`completions`). Transaction steps need no number.
         if not request.operation and request.delivery is None and is_ordinary(request.step):
             put.request, put.reply = self.deliveries.open(
                 request, put.reply, node.storage.epochs.born, node.view.version
             )
-        return RegisterForward(node, self.leases, put)
 
 
 class RegisterGet(ExtendedGet):
@@ -113,8 +116,12 @@ class RegisterGet(ExtendedGet):
         self.is_forwarded = False
 
     def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
-        registers = self.node.storage.registers
-        if self.key in registers.syncing or registers.doubts(self.key):
+        storage = self.node.storage
+        if (
+            self.key in storage.registers.syncing
+            or storage.registers.doubts(self.key)
+            or storage.tails.has_key(self.key)
+        ):
             return self.on_failed(own)
         return self.on_answer(own, digest, body)
 
@@ -167,7 +174,7 @@ class RegisterForward(OrderedForward):
         request = request_of(put)
         # Never resend a transaction's commit. Another transaction could block the second attempt, which would then not
         # learn that the first had succeeded.
-        self._is_numbered = request.delivery is not None and is_ordinary(request.step)
+        self._is_numbered = request.delivery is not None and is_repeatable(request.step)
         self._unknown = ""
         """The error message of the last replica that reported an unknown outcome; empty if none has."""
 
@@ -195,9 +202,6 @@ class RegisterForward(OrderedForward):
     def _may_be_repeated(self) -> bool:
         return self._is_numbered or super()._may_be_repeated()
 
-    def _may_try_next(self) -> bool:
-        return super()._may_try_next() and not self._is_next_proposer()
-
     def _may_retry(self) -> bool:
         """True if the write may be resent. The retry budget protects slow replicas from extra load, so it does not
         apply if the target has stopped."""
@@ -206,21 +210,6 @@ class RegisterForward(OrderedForward):
         if self._is_numbered and self.job.placement.spans_regions:
             return False  # Across regions, the proposer may just be slow. A second one would compete with it.
         return super()._may_retry()
-
-    def _may_take_over(self) -> bool:
-        return self.job.placement.coordinates if self._is_numbered else super()._may_take_over()
-
-    def _should_take_over(self, is_last_third: bool) -> bool:
-        return super()._should_take_over(is_last_third) or self._is_next_proposer()
-
-    def _is_next_proposer(self) -> bool:
-        """True if this node is next in line as the key's proposer. Forwarding elsewhere would then create a rival."""
-        node, placement = self.node, self.job.placement
-        if not (self._is_numbered and placement.coordinates and self.candidates) or node.read_only_mode.reason:
-            return False
-        own = node.ports.number
-        first = next((member for member in placement.read_replicas if member in (own, self.candidates[0])), 0)
-        return first == own and self.job.partition not in node.bootstrap.partitions
 
     def _target_may_wait(self) -> bool:
         """True for a transaction's lock request, which may wait in the proposer's queue. That wait must not mark the

@@ -7,10 +7,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
+from quorate.base.limits import RECORD_BYTES_MAX
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Actor, Record
-from quorate.node.consensus.register_store import Held, marker_after
-from quorate.node.consensus.register_types import Ballot
+from quorate.node.consensus.register_types import Ballot, Register
 from quorate.node.consensus.register_values import RegisterValue, Request, Result
 from quorate.node.consensus.registers import encode_register, trace_of
 from quorate.node.context import NodeContext
@@ -26,6 +26,12 @@ from quorate.node.versions.contexts import context_of
 from quorate.node.versions.new_versions import NodeVersions
 
 _CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
+TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
+
+
+def is_too_large(body: bytes, value: RegisterValue) -> bool:
+    """The limit is higher during a transaction, because the record then also holds the pending write."""
+    return len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3)
 
 
 class OwnEvents:
@@ -36,14 +42,11 @@ class OwnEvents:
 
     __slots__ = ("_new_versions", "marker", "minted")
 
-    def __init__(self, new_versions: NodeVersions, base: Record | None, held: Held) -> None:
-        """`base` is the key's latest value among a majority of replicas, and `held` is the local copy."""
+    def __init__(self, new_versions: NodeVersions, marker: int) -> None:
         self._new_versions = new_versions
         self.minted: Actor = 0
         """The actor to use next, if one was created while a large write was computed in advance; otherwise 0."""
-        self.marker = held.marker
-        if base is not held.register:
-            self.marker = marker_after(held, {} if base is None else base.clock)
+        self.marker = marker
 
     def next(self, record: Record | None) -> tuple[Actor, int]:
         """Return the actor and time of the version after `record`. Raises `Overloaded` if no new actor is available."""
@@ -66,7 +69,7 @@ def apply_once(
     request = one.request
     if not isinstance(request, PutRequest):
         return applied(value, request)
-    if request.delivery is not None and _may_have_dropped_completion(node.view, ring_version, request.delivery):
+    if request.delivery is not None and may_have_dropped_completion(node.view, ring_version, request.delivery):
         return Failure("unknown", FORGOTTEN)
     if bucket.converting and needs_commit_records(request.step):
         return _CONVERTING
@@ -86,7 +89,7 @@ def apply_once(
     return result
 
 
-def _may_have_dropped_completion(view: NodeView, ring_version: int, delivery: Delivery) -> bool:
+def may_have_dropped_completion(view: NodeView, ring_version: int, delivery: Delivery) -> bool:
     # The sender is not in this node's ring. If it has left, the replies stored for its retries (`completions`) are
     # gone.
     if delivery.member not in view.names:
@@ -99,11 +102,21 @@ def _may_have_dropped_completion(view: NodeView, ring_version: int, delivery: De
 
 
 def encoded(
-    view: NodeView, key: bytes, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot
-) -> bytes:
+    view: NodeView,
+    key: bytes,
+    base: Record | None,
+    value: RegisterValue,
+    record: Record,
+    ballot: Ballot,
+    trace: int = 0,
+) -> tuple[Register, bytes]:
     """Encode `record`, the successor of `base`. Its flags show whether a multi-key transaction has ever written the key
     (`node.transactions.traces`)."""
-    pending, trace = value.pending, trace_of(base)
+    pending, senders = value.pending, value.senders(view.names)
+    trace |= trace_of(base)
     if pending is not None:
         trace |= trace_left_by(pending, key)
-    return encode_register(record, ballot, value.operations, value.refused, value.senders(view.names), pending, trace)
+    operations, refused = value.operations, value.refused
+    body = encode_register(record, ballot, operations, refused, senders, pending, trace)
+    clock, siblings = record.clock, record.siblings
+    return Register(clock, siblings, record.elements, ballot, operations, refused, senders, pending, trace), body

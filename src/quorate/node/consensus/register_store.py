@@ -15,11 +15,11 @@ import msgspec
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.limits import KIB, MIB
 from quorate.base.ports import Engine
+from quorate.compat.per_key.promises import Promises
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.record import Record, VersionVector
 from quorate.dynamo.versions.records import CommitCallback, RecordStore
-from quorate.node.consensus.promises import Promises
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register
 from quorate.node.consensus.registers import (
     decode_register,
@@ -50,6 +50,10 @@ class Held:
         self.digest = digest
         self.body = body
         self.ballot = NO_BALLOT if register is None else register.ballot
+
+    def marker_for(self, base: Record | None) -> int:
+        """The marker for a write that builds on `base`, the key's latest value among a majority."""
+        return self.marker if base is self.register else marker_after(self, {} if base is None else base.clock)
 
 
 _NOTHING: Final = Held(None, 0, ABSENT_DIGEST, b"")
@@ -97,13 +101,20 @@ class RegisterStore:
         """While true, a backup is starting, and no transaction may change a key (`node.transactions.backup_pause`)."""
         self.abstains: Callable[[bytes], bool] = lambda key: False
         """Returns True if this node must not vote on a key, because it may have forgotten earlier votes."""
+        self.has_forgotten: Callable[[], bool] = lambda: False
+        """Returns True if this node may have forgotten votes under its present ring, and so must not vote at all."""
         self.on_damaged: Callable[[bytes], None] = lambda key: None
         """Called with each key whose record is found damaged. May raise `StorageError`."""
 
     def held(self, key: bytes) -> Held:
-        """Return the local copy of a key. Raises `StorageError` or `DamagedRecord`."""
+        """Return the local copy of a key, after writing it if it is queued. Raises `StorageError`, `DamagedRecord`."""
+        self._commits.write_if_queued(key)
+        return self.stored(key)
+
+    def stored(self, key: bytes) -> Held:
+        """Like `held`, for a copy that does not leave this node before the queued writes are stored."""
         try:
-            stored = self._records.read_written(key)
+            stored = self._records.read(key)
             if stored is None:
                 return _NOTHING
             return Held(self._decode(key, stored[2]), stored[1], stored[0], stored[2])
@@ -111,6 +122,28 @@ class RegisterStore:
             if not self.abstains(key):
                 self.on_damaged(key)
             raise DamagedRecord(str(error)) from error
+
+    def unstored(self, key: bytes, body: bytes) -> Held:
+        """Decode a record that is only in a group's tail so far. Raises `DamagedRecord`."""
+        try:
+            return Held(self._decode(key, body), 0, 0, body)
+        except msgspec.DecodeError as error:
+            raise DamagedRecord(str(error)) from error
+
+    def apply(self, key: bytes, body: bytes) -> None:
+        """Store a decided record from a group's tail, unless a later one is here. Raises `StorageError`."""
+        try:
+            held = self.stored(key)
+        except DamagedRecord:
+            held = _NOTHING
+        register = self.unstored(key, body).register
+        assert register is not None
+        if held.register is None or is_later(register, held.register):
+            self.note_operations(key, held, register)
+            self.note_pending(key, body)
+            self._records.queue(key, body, 0, held.digest)
+            if key in self.watched:
+                self.on_watched(key)
 
     def _decode(self, key: bytes, body: bytes) -> Register:
         """Decode a register, using the cache. Raises `msgspec.DecodeError`."""
@@ -191,7 +224,7 @@ class RegisterStore:
     def note_pending(self, key: bytes, body: bytes) -> None:
         """Track the transactions of a newly stored register. `open` gets the unfinished ones, and `traced` notes which
         buckets have had a multi-key transaction."""
-        self._note_trace(key, body)
+        self.note_trace(key, body)
         try:
             pending = self._decode(key, body).pending if may_have_pending(body) else None
         except msgspec.DecodeError:
@@ -201,7 +234,7 @@ class RegisterStore:
         elif self.open:
             self.open.pop(key, None)
 
-    def _note_trace(self, key: bytes, body: bytes) -> None:
+    def note_trace(self, key: bytes, body: bytes) -> None:
         trace = trace_in(body)
         if trace:
             self.traced.note(key, trace)
@@ -269,7 +302,7 @@ class RegisterStore:
             held = _NOTHING
         synced = synced or self.syncs_copy(body) or self.syncs_commit(key, held, theirs.pending)
         if held.body != body and theirs.ballot == held.ballot == NO_BALLOT:
-            self._note_trace(key, body)
+            self.note_trace(key, body)
             self._records.merge(key, body, True, synced, callback, argument)
         elif held.body == body or (held.register is not None and not is_later(theirs, held.register)):
             self._commits.wait(synced, callback, argument)

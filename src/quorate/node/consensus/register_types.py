@@ -1,4 +1,4 @@
-"""The stored form of a *register*: a key of a `conflicts=none` bucket, which changes by CASPaxos (`registers`)."""
+"""The stored form of a *register*: a key of a `conflicts=none` bucket (`registers`)."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from quorate.node.transactions.intent_types import Pending, Trace
 class Ballot(msgspec.Struct, array_like=True, frozen=True, gc=False, order=True):
     """Orders the writes of one register. Ballots compare field by field.
 
-    A proposer starts a new `round` with a prepare phase, and then numbers its writes in that round by `step`.
+    The first three fields are a leader's *term*, and `step` numbers its writes in that term.
     """
 
     ring_version: Count = 0
     round: Count = 0
     proposer: Hash = 0
-    """The proposer's member number and the number of its latest start (`node.peers.incarnations`), packed together."""
+    """The leader's member number. Release 0.10 has an actor here (`dynamo.versions.actor`)."""
     step: Count = 0
 
 

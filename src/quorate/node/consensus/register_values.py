@@ -151,18 +151,27 @@ class RegisterValue:
             return self._apply_once(request, request.delivery)
         return self._apply(request)
 
-    def _apply_once(self, request: PutRequest, delivery: Delivery) -> Result:
+    def earlier(self, delivery: Delivery) -> PutResult | Failure | None:
+        """The reply to a forwarded write that has already run or been superseded, or None if it must run now."""
         if self._completions is None:
             self._completions = CompletionRecords(self._senders)
-        earlier = self._completions.earlier(delivery)
+        return self._completions.earlier(delivery)
+
+    def complete(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
+        """Store the reply to a forwarded write for which `earlier` has returned None."""
+        assert self._completions is not None
+        if self.record is None:
+            self._write(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
+        self._completions.note(delivery, request, result)
+
+    def _apply_once(self, request: PutRequest, delivery: Delivery) -> Result:
+        earlier = self.earlier(delivery)
         if earlier is not None:
             return earlier
         result = self._apply(request)
         assert not isinstance(result, GetResult), "a put has the result of a put"
-        if delivery.attempt and self.record is None:
-            self._write(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
-        if delivery.attempt or self.changed:
-            self._completions.note(delivery, request, result)
+        if delivery.attempt or (self.changed and self.record is not None):
+            self.complete(delivery, request, result)
         return result
 
     def delete_if_expired(self) -> None:

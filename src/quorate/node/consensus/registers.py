@@ -1,22 +1,8 @@
 """Registers are the keys of `conflicts=none` buckets. This module encodes and compares their copies.
 
-A register changes by CASPaxos (Rystsov, arXiv 1802.07000): Paxos for one changing value, without a log. Every replica
-is an *acceptor*, and any of them can be the *proposer*.
-
-1. *Prepare*: the proposer chooses a ballot above all that it has seen. A majority of acceptors promise to accept no
-   lower one, and send their copies.
-2. *Accept*: the proposer applies the change to the copy with the highest ballot, and sends the result under its own
-   ballot. The result is decided when a majority has stored it.
-
-A proposer that has prepared a round continues it in numbered steps, with one round trip for each write. Any higher
-round outranks all of these steps.
-
-A record carries its ballot, and of two copies the one with the higher ballot wins as a whole. So repair, transfers and
-backups move registers like other records. A copy that arrives that way counts as the replica's vote, unless the replica
-has promised a higher ballot.
-
-A ballot begins with its ring version, and replicas refuse requests of other versions. While a plan moves a partition, a
-write needs a majority of both the old and the new replicas.
+A record carries the ballot under which it was written, and of two copies the one with the higher ballot wins as a
+whole. So repair, transfers and backups move registers like other records. A ballot begins with its ring version, so
+every write under a newer ring outranks those under older ones.
 """
 
 from __future__ import annotations

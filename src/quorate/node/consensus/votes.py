@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.peers import Peers
@@ -36,6 +37,7 @@ from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.membership.view import NodeView
+from quorate.node.peers.messages import StoreState
 from quorate.node.storage import NodeStorage
 from quorate.storage.documents import opened, sealed
 
@@ -71,6 +73,8 @@ class RegisterVotes:
         self._looking = False
         self._may_be_new = False
         """True if the store started empty, so this node may be founding a new cluster."""
+        self._has_founded = False
+        self._met: set[int] = set()
         self._forgotten: int | None = None
         """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
         noted = ports.engine.get(Space.META, FORGOTTEN_KEY)
@@ -80,10 +84,12 @@ class RegisterVotes:
         self._damaged: dict[int, bool] | None = None
         """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
         self._promises = storage.registers.promises
+        self._tails = storage.tails
         self._withheld = storage.withheld
         self._emptied = storage.emptied
         self._emptied.votes_forgotten = self._has_forgotten
         storage.registers.abstains = self.abstains
+        storage.registers.has_forgotten = self._abstains_on_all
         storage.registers.on_damaged = self._on_damaged
         rings.on_forgotten.append(self.forget)
 
@@ -99,7 +105,7 @@ class RegisterVotes:
         self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
         if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
             self._emptied.begin()
-        if lost_memory or engine.report.may_have_lost_writes or self._promises.damaged:
+        if lost_memory or engine.report.may_have_lost_writes or self._promises.damaged or self._tails.damaged:
             self._forget_all()
         elif self._forgotten is not None:
             self._check()
@@ -108,6 +114,20 @@ class RegisterVotes:
         """Abstain on all registers, because this store has forgotten votes. Raises `StorageError`."""
         self._may_be_new = False
         self._forget_all()
+
+    def on_peer_state(self, peer: int, state: StoreState) -> None:
+        """A founder that meets a peer with data has lost a disk, or came late. It may have forgotten a group's
+        entries."""
+        is_first, view = peer not in self._met, self._view
+        self._met.add(peer)
+        if is_first and not state.empty and view.level >= GROUPS_LEVEL and view.has_registers:
+            self._may_be_new = False
+            if self._has_founded:
+                self._has_founded = False
+                try:
+                    self._forget_all()
+                except StorageError as error:
+                    log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
 
     def _forget_all(self) -> None:
         if self._ports.options.anti_entropy_interval_ms <= 0:
@@ -135,7 +155,7 @@ class RegisterVotes:
 
     def abstains(self, key: bytes) -> bool:
         """True if this node may have forgotten a promise or an accepted value of the register `key`."""
-        if (self._forgotten is not None and not self._is_new()) or self._rings.chain.doubted:
+        if self._abstains_on_all():
             return True
         if self._withheld.given_up and self._withheld.holds(key):
             return True
@@ -143,6 +163,9 @@ class RegisterVotes:
             return True
         partitions = self._bootstrap.partitions
         return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1
+
+    def _abstains_on_all(self) -> bool:
+        return (self._forgotten is not None and not self._is_new()) or self._rings.chain.doubted
 
     def _has_forgotten(self) -> bool:
         return self._forgotten is not None
@@ -176,12 +199,14 @@ class RegisterVotes:
         assert self._forgotten is not None, "this is asked while votes are forgotten"
         version = self._view.version
         if self._is_new() or not self._view.has_registers:
-            self._may_be_new = False
+            self._has_founded, self._may_be_new = self._is_new(), False
             self._note(None)
         elif self._forgotten == _EVERY_VERSION:
             self._note(version)
         elif version > self._forgotten:
             self._bootstrap.begin(self._damaged)
+            if self._damaged is None:
+                self._tails.set_forgot(self._forgotten)
             self._note(None)
             log.info("this node will vote on keys of conflicts=none buckets again after it has bootstrapped")
         else:

@@ -1,6 +1,6 @@
 """Wakes the nodes whose clients wait for a key of a `conflicts=none` bucket to change.
 
-A node sends a *watch*, a request to be woken, to the key's first usable replica, which proposes the writes. The watch
+A node sends a *watch*, a request to be woken, to the leader of the key's group. The watch
 names the version that the node has read, so a write between the read and the watch is not missed.
 
 The replica wakes one watch at a time, starting with the oldest client. It wakes the next when the woken node renews or
@@ -11,7 +11,7 @@ Watches live only in memory, and their messages are not repeated. A watching nod
 
 In Redis, a blocked pop has happened when the push is acknowledged. So a node that has pushed asks the replica to wait
 for the woken clients, and only then replies. It asks only about *awaited* keys, which the watching nodes announce to
-all members. The proposer cannot do the waiting, because the pushing transaction holds locks that the pop needs.
+all members. The leader cannot do the waiting, because the pushing transaction holds locks that the pop needs.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from quorate.net.waits import Wait, together
 from quorate.node.consensus.messages import AwaitWaiters, KeyAwaited, KeyChanged, WaitersServed, WatchKey
 from quorate.node.consensus.register_types import Register
 from quorate.node.context import NodeContext
+from quorate.node.groups.service import Groups
 from quorate.node.transactions.intent_types import KeyName
 
 _KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
@@ -45,13 +46,10 @@ _Reply = Callable[[None], None]
 class Watches:
     """The watches that this node has opened."""
 
-    def __init__(self, node: NodeContext) -> None:
+    def __init__(self, node: NodeContext, groups: Groups) -> None:
         self._node = node
-        self.unstored: Callable[[bytes], Register | None] = lambda key: None
-        """Returns the latest record of a storage key if this node has written it, and storage may still lack it."""
-        self._watchers = _Watchers(node, self)
-        self.on_write = self._watchers.check_soon
-        """Call this with the storage key of each record that changes before it reaches storage."""
+        self._groups = groups
+        self._watchers = _Watchers(node, self, groups)
         self._awaited: dict[KeyName, float] = {}
         """The awaited keys, with the time of their last announcement, oldest first."""
         self._open: dict[int, _Watch] = {}
@@ -104,7 +102,7 @@ class Watches:
         """Return a key's storage key, and the replica that keeps its watches; 0 if none is usable."""
         node, (bucket, key) = self._node, name
         partition, placement = node.place(node.view.bucket(bucket), bucket, key)
-        replica = next(iter(node.peers.in_order(placement.read_replicas)), 0)
+        replica = self._groups.leader_of(placement)
         return storage_key(partition, node.view.bucket_epochs.live(bucket), key), replica
 
     def _announce(self, key: KeyName) -> None:
@@ -165,10 +163,11 @@ class _Entry(NamedTuple):
 class _Watchers:
     """The watches that this node keeps as a replica."""
 
-    def __init__(self, node: NodeContext, own: Watches) -> None:
+    def __init__(self, node: NodeContext, own: Watches, groups: Groups) -> None:
         self._node = node
         self._ports = node.ports
         self._own = own
+        self._groups = groups
         self._entries: dict[bytes, dict[_Id, _Entry]] = {}
         """Storage key → the watches on that key."""
         self._count = 0
@@ -238,7 +237,7 @@ class _Watchers:
     def _check(self, key: bytes, written: bool) -> None:
         self._due.discard(key)
         try:
-            register = self._own.unstored(key) or self._node.storage.registers.held(key).register
+            register = self._groups.latest(self._node.view.placement_of(key), key).register
         except (StorageError, Overloaded):
             return
         if key in self._pushes:
@@ -255,6 +254,7 @@ class _Watchers:
             self._drop(key, watch)
             if since_ms:
                 self._await_response(key, watch)
+            self._groups.update_follower(key, watch[0])
             self._wake(*watch)
 
     def _await_response(self, key: bytes, watch: _Id) -> None:

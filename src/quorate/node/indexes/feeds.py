@@ -22,7 +22,7 @@ from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.net.dispatch import ignoring_age
-from quorate.net.messages import PeerMessage, Status
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run
 from quorate.node.context import NodeContext
 from quorate.node.indexes.backfill import RECORDS_PER_OPERATION, RETRY_MS
@@ -80,12 +80,17 @@ class Feeds:
         def question(member: int) -> FeedAsk:
             return FeedAsk(gather.id, stored, cursor.feed, cursor.positions.get(member, Position()), request.limit)
 
-        gather.answers[own] = self._answer(own, question(own))
-        questions: dict[int, PeerMessage] = {member: question(member) for member in others}
-        gather.send(questions)
+        gather.send({member: question(member) for member in [own, *others]})
+        self._answer_when_applied(own, question(own), partial(gather.on_reply, own))
 
     def _on_ask(self, member: int, message: FeedAsk, age_ms: float) -> None:
-        self._ports.transport.send(member, self._answer(member, message))
+        self._answer_when_applied(member, message, partial(self._ports.transport.send, member))
+
+    def _answer_when_applied(self, member: int, question: FeedAsk, reply: Callable[[FeedReply], object]) -> None:
+        def answer(is_applied: bool) -> None:
+            reply(self._answer(member, question) if is_applied else FeedReply(question.id, Status.NOT_READY))
+
+        self._node.storage.tails.when_applied(question.bucket, answer)
 
     def _answer(self, member: int, question: FeedAsk) -> FeedReply:
         node, feed = self._node, self._entries.builds.get(question.feed)

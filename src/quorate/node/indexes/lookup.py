@@ -10,6 +10,7 @@ a decided value with a Paxos proposal that is later lost.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,7 +19,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.net.messages import PeerMessage, Status
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
 from quorate.node.context import NodeContext
 from quorate.node.indexes.coverage import complete, uncovered
@@ -98,10 +99,10 @@ class Lookup:
 
         def start(resume: Callable[[Answers], None]) -> None:
             gather = GatherOperation(peers, timeout_ms + peers.patience_ms(list(asked)), resume)
-            questions: dict[int, PeerMessage] = {}
+            questions: dict[int, IndexAsk] = {}
             for member, partitions in asked.items():
                 limit = min(request.limit, request.limit * len(partitions) // len(wanted) + SPARE_ENTRIES)
-                question = IndexAsk(
+                questions[member] = IndexAsk(
                     gather.id,
                     timeout_ms,
                     view.version,
@@ -112,11 +113,9 @@ class Lookup:
                     limit,
                     removed_ms,
                 )
-                if member == own:
-                    gather.answers[own] = self._answer(question)
-                else:
-                    questions[member] = question
             gather.send(questions)
+            if own in questions:
+                self._answer_when_applied(questions[own], partial(gather.on_reply, own))
 
         assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
         return Wait(start)
@@ -125,9 +124,15 @@ class Lookup:
         if message.remaining_ms <= age_ms:
             self._ports.count("expired_requests_dropped")
         elif message.ring_version == self._view.version:
-            self._ports.transport.send(member, self._answer(message))
+            self._answer_when_applied(message, partial(self._ports.transport.send, member))
         elif self._rings.admits(member, message, age_ms) is False:
             self._ports.transport.send(member, IndexReply(message.id, Status.STALE_RING))
+
+    def _answer_when_applied(self, question: IndexAsk, reply: Callable[[IndexReply], object]) -> None:
+        def answer(is_applied: bool) -> None:
+            reply(self._answer(question) if is_applied else IndexReply(question.id, Status.NOT_READY))
+
+        self._node.storage.tails.when_applied(question.bucket, answer)
 
     def _answer(self, question: IndexAsk) -> IndexReply:
         build, count = self._entries.builds.get(question.index), self._view.ring.partitions

@@ -21,6 +21,7 @@ from __future__ import annotations
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -49,7 +50,7 @@ from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.quorum.get_operation import NO_ROOM
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
-from quorate.net.messages import PeerMessage, Status
+from quorate.net.messages import Status
 from quorate.node.context import NodeContext
 from quorate.node.listing.messages import (
     SCAN_PARTITIONS_MAX,
@@ -250,10 +251,10 @@ class Listing:
             self._stop(node.peers.shortage("the keys could not be listed in time", [*self._silent], self._lagging, 0))
             return
         gather = GatherOperation(node.peers, remaining_ms, self._merge)
-        questions: dict[int, PeerMessage] = {}
+        questions: dict[int, Scan] = {}
         now_ms = node.ports.clock.wall_ms()
         for member, wanted in positions.items():
-            message = Scan(
+            questions[member] = Scan(
                 gather.id,
                 remaining_ms,
                 node.view.version,
@@ -265,16 +266,20 @@ class Listing:
                 self._request.reverse,
                 max(0, now_ms - SETTLED_MS) if self._leaves_out else 0,
             )
-            if member == node.ports.number:
-                try:
-                    scanned = self._scanner.scan(message)
-                    self._keep_registers(scanned)
-                    gather.answers[member] = ScanReply(gather.id, Status.OK, scanned)
-                except StorageError:
-                    node.ports.count("scans_failed")
-            else:
-                questions[member] = message
         gather.send(questions)
+        if (own := questions.get(node.ports.number)) is not None:
+            node.storage.tails.when_applied(own.bucket, partial(self._scan_here, gather, own))
+
+    def _scan_here(self, gather: GatherOperation, message: Scan, is_applied: bool) -> None:
+        own, reply = self._node.ports.number, ScanReply(message.id, Status.NOT_READY, [])
+        try:
+            if is_applied and own in gather.awaited:
+                scanned = self._scanner.scan(message)
+                self._keep_registers(scanned)
+                reply = ScanReply(message.id, Status.OK, scanned)
+        except StorageError:
+            self._node.ports.count("scans_failed")
+        gather.on_reply(own, reply)
 
     def _keep_registers(self, scanned: list[ScannedPartition]) -> None:
         """Save the `conflicts=none` records that this node has just scanned, to serve their values when the peers

@@ -68,7 +68,7 @@ class RingService:
         self.gossip = gossip
         self.plan_bootstrap = PlanBootstrap(node, self._on_bootstrapped)
         self.conversion = Conversion(node, self.plan_bootstrap)
-        self._plan_driver = driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
+        self.plan_driver = driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
         self.candidates = Candidates(node)
         self._survey = TraceSurvey(node.ports, node.view, node.peers, node.storage, node.bootstrap, gossip.facts_of)
         self._emptied = EmptiedCheck(node.ports, node.view, node.peers, node.rings, node.storage, node.bootstrap)
@@ -97,14 +97,14 @@ class RingService:
         self.plan_bootstrap.start()
         self.conversion.on_ring()
         self.buckets.on_ring()
-        self._plan_driver.start()
+        self.plan_driver.start()
         self.reconfiguration.announce_address(self._own)
         self.departure.on_ring()
 
     def on_connected(self) -> None:
         """Resume the work that was waiting for a member to connect."""
         self._recovery.on_connected()
-        self._plan_driver.on_connected()
+        self.plan_driver.on_connected()
         self._emptied.look_again()
 
     def out_of_touch(self) -> str:
@@ -158,7 +158,7 @@ class RingService:
         self.plan_bootstrap.on_ring()
         self.conversion.on_ring()
         self.buckets.on_ring()
-        self._plan_driver.on_ring()
+        self.plan_driver.on_ring()
         for tell in self.on_ring:
             tell()
         self.departure.on_ring()
@@ -188,7 +188,7 @@ class RingService:
     def _on_bootstrapped(self, rank: tuple[int, int]) -> None:
         self.gossip.bootstrapped = rank
         self.gossip.on_ring()
-        self._plan_driver.report()
+        self.plan_driver.report()
 
 
 def _lacks_writes(node: NodeContext) -> bool:

@@ -140,7 +140,7 @@ class MovedCopy:
         except StorageError:
             return ReadReply(0, Status.FENCED)
         is_doubted = self._node.view.bucket_of(key).serialised and storage.registers.doubts(key)
-        if is_doubted or key in storage.registers.syncing:
+        if is_doubted or key in storage.registers.syncing or storage.tails.has_key(key):
             return ReadReply(0, Status.NOT_READY)
         status = Status.NOT_READY if self._node.bootstrap.may_lack_writes(key) else Status.OK
         return ReadReply(0, status, 0, b"" if stored is None else stored[2])

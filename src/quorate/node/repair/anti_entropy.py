@@ -10,6 +10,7 @@ from quorate.dynamo.repair.anti_entropy import TICK_MS, AntiEntropy
 from quorate.dynamo.repair.exchange import Exchange, ExchangeFigures, PartitionFigures
 from quorate.net.waits import pause
 from quorate.node.context import NodeContext
+from quorate.node.groups.loads import Loads
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 
 
@@ -32,10 +33,14 @@ class _History:
 class NodeAntiEntropy(AntiEntropy):
     """Gives priority to the partitions that a plan is waiting for, and keeps a history for operators."""
 
-    def __init__(self, node: NodeContext, plan: PlanBootstrap, delivers_to: Callable[[int], bool]) -> None:
+    def __init__(
+        self, node: NodeContext, plan: PlanBootstrap, loads: Loads, delivers_to: Callable[[int], bool]
+    ) -> None:
         super().__init__(node.parts, delivers_to)
         self._node = node
         self._plan = plan
+        self._loads = loads
+        self._loads_epoch = -1
         self._history: dict[int, dict[int, _History]] = {}
         """The history of comparisons, keyed by replica placement (`dynamo.ring.schemes`) and then by partition."""
         self._last_ended_because = ""
@@ -75,6 +80,8 @@ class NodeAntiEntropy(AntiEntropy):
     def _on_caught_up(self, peer: int, found: PartitionFigures) -> None:
         super()._on_caught_up(peer, found)
         self._plan.on_compared(peer, found.partition, found.n, found.whole)
+        if found.whole:
+            self._loads.on_compared(self._loads_epoch, peer, found.partition, found.n)
 
     def _needs_transfer(self, n: int, partition: int) -> bool:
         return super()._needs_transfer(n, partition) or (n, partition) in self._plan.waiting
@@ -105,6 +112,7 @@ class NodeAntiEntropy(AntiEntropy):
     # --- the history ---
 
     async def exchange_with(self, peer: int, exchange: Exchange) -> ExchangeFigures:
+        self._loads_epoch = self._loads.epoch
         figures = await super().exchange_with(peer, exchange)
         self._last_ended_because = figures.ended_because
         return figures

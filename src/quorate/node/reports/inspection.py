@@ -74,6 +74,7 @@ class Inspection:
         self.last_backup_s = 0
         """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
         server."""
+        self.groups: Callable[[], dict[str, Any]] = dict
         self._started_ms = node.ports.clock.monotonic_ms()
         self._risks: list[Risk] = []
         self._risks_of = -1
@@ -125,6 +126,7 @@ class Inspection:
             "clients_held_bytes_max": self._load.memory.bytes_max,
             "background_rate_per_s": round(self._load.background.rate_per_s),
             "open_intents": sum(one.intent is not None for one in self._storage.registers.open.values()),
+            "groups": self.groups(),
             "counters": _with_earlier_names(self._ports.counters),
             **({"regions": regions} if regions else {}),
             **({"last_backup_s": self.last_backup_s} if self.last_backup_s else {}),

@@ -17,7 +17,7 @@ import msgspec
 from xxhash import xxh32_intdigest
 
 from quorate.base.errors import StorageError
-from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, storage_key
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, is_storage_key, prefix_end, storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers
@@ -127,6 +127,8 @@ class KeyCount:
             return CountReply(ask.id, Status.OVERLOADED, [], b"", 0)
         self._running += 1
         try:
+            if not await self._storage.tails.applied(ask.bucket or ALL_BUCKETS):
+                return CountReply(ask.id, Status.NOT_READY, [], b"", 0)
             tally = _Tally()
             start, ends_ms = ask.start, self._ports.clock.monotonic_ms() + PAGE_MS
             self._storage.commits.flush()

@@ -87,7 +87,7 @@ class BlockWrites:
         self._transfers.count_bytes(len(message.body))
         self._store(message, block, age_ms, partial(self._ports.transport.send, member))
 
-    def _store(self, request: WriteBlock, block: Block, age_ms: float, reply: Callable[[BlockReply], None]) -> None:
+    def _store(self, request: WriteBlock, block: Block, age_ms: float, reply: Callable[[BlockReply], object]) -> None:
         if self._waiting >= BLOCKS_WAITING_MAX:
             reply(BlockReply(request.id, Status.OVERLOADED))
         else:
@@ -105,13 +105,15 @@ class BlockWrites:
 
         merge = BlockMerge(self._view, self._storage, block)
         self._waiting += 1
+        in_tails = [place for place, (key, _) in enumerate(block) if self._storage.tails.has_key(key)]
         try:
             await merge.run(step)
         except _Refused as refusal:
             return BlockReply(request.id, refusal.status)
         finally:
             self._waiting -= 1
-        return BlockReply(request.id, Status.OK if merge.stored == len(block) else Status.FENCED, merge.not_new)
+        not_new = sorted({*merge.not_new, *in_tails})
+        return BlockReply(request.id, Status.OK if merge.stored == len(block) else Status.FENCED, not_new)
 
     def _check(self, request: WriteBlock, block: Block) -> None:
         """Raises `_Refused` unless this node may store the block now."""

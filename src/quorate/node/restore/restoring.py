@@ -23,7 +23,7 @@ import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_name, canonical_name, slot_of_name, storage_key
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, canonical_name, slot_of_name, storage_key
 from quorate.base.limits import (
     BLOCK_RECORDS_MAX,
     BYTES_PER_MS_MIN,
@@ -222,6 +222,8 @@ class Restoring:
         found: list[_Restored] = []
         for first in range(0, len(writes), READS_AT_ONCE):
             await self._load.transfers.step()
+            if not await self._storage.tails.applied(ALL_BUCKETS):
+                return None
             chunk = writes[first : first + READS_AT_ONCE]
             replies = await together(
                 self._asked_for_copies(one, version, one.placement.other_write_replicas) for one in chunk

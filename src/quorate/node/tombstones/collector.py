@@ -446,9 +446,11 @@ class TombstoneCollector:
 
     def _unchanged(self, entries: Sequence[Entry], places: range, bucket: BucketView) -> list[tuple[int, Stored]]:
         """Read the `entries` at the indexes `places`, and return (index, record) for each that still has its listed
-        digest. Damaged records, and records that an open transaction needs, are left out."""
+        digest. Damaged records, and records that an open transaction or a group's tail needs, are left out."""
         read = self._storage.records.read_many([entries[place][0] for place in places])
         found = [(place, one) for place, one in zip(places, read, strict=True) if one and one[0] == entries[place][1]]
+        if self._storage.tails.busy:
+            found = [one for one in found if not self._storage.tails.has_key(entries[one[0]][0])]
         return [one for one in found if pending_in(one[1][2]) is None] if bucket.serialised else found
 
 

@@ -5,8 +5,10 @@ A transaction stores *intents* (pending writes) in its keys, and a *commit recor
 a restore can resolve every intent by its primary. `quorate backup` takes all nodes through these stages:
 
 1. `drain`: no commit begins, and those in flight finish. Few intents remain to block other requests.
-2. `freeze`: the node accepts no change of an intent or commit record, even from a member that the command missed.
-3. `end`, when all have made their copies.
+2. `freeze`: the node accepts no change of an intent or commit record, and finishes those under way.
+3. `seal`, just before the copy: its storage gets all that its groups have accepted. From now on it accepts no
+   transaction even from a leader that the command missed.
+4. `end`, when all have made their copies.
 
 A pause expires unless it is renewed. If backups overlap, it lasts until the last one ends. `snapshots` pause
 transactions too, but neither renew nor end the pause of a backup.
@@ -17,10 +19,11 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
+from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import BACKUP_DRAIN_MS_MAX, BACKUP_PAUSE_LEASE_MS
 from quorate.base.node_ports import Ports
 from quorate.net.waits import pause, run
-from quorate.node.consensus.register_store import RegisterStore
+from quorate.node.storage import NodeStorage
 
 T = TypeVar("T")
 _POLL_MS: Final = 5
@@ -29,9 +32,9 @@ _POLL_MS: Final = 5
 class BackupPause:
     """Pauses this node's transactions for as long as any backup or snapshot needs that."""
 
-    def __init__(self, ports: Ports, registers: RegisterStore) -> None:
+    def __init__(self, ports: Ports, storage: NodeStorage) -> None:
         self._ports = ports
-        self._registers = registers
+        self._storage = storage
         self._lease: object | None = None
         self._running = 0
         self._backups = 0
@@ -67,10 +70,22 @@ class BackupPause:
         self.renew()
         run(self._drained(), done)
 
-    def freeze(self) -> None:
+    def freeze(self, done: Callable[[bool], None] = lambda _: None) -> None:
         self._backup_freezes, self.lapsed = True, False
         self._settle()
         self.renew()
+        self._storage.tails.when_applied(ALL_BUCKETS, done)
+
+    def seal(self, done: Callable[[list[int]], None]) -> None:
+        """Call `done` when the store may be copied, with the partitions whose last writes could not be applied."""
+        tails = self._storage.tails
+
+        def on_applied(is_applied: bool) -> None:
+            self._storage.commits.flush()
+            done([] if is_applied else sorted({key[0] << 8 | key[1] for tail in tails.busy for key in tail.recent}))
+
+        tails.is_being_copied = self._backup_freezes
+        tails.when_applied(ALL_BUCKETS, on_applied)
 
     def renew(self) -> None:
         lease = self._lease = object()
@@ -102,10 +117,11 @@ class BackupPause:
 
     def _release(self) -> None:
         self._backups, self._lease, self._backup_freezes = 0, None, False
+        self._storage.tails.is_being_copied = False
         self._settle()
 
     def _settle(self) -> None:
-        self._registers.frozen = self._backup_freezes or any(self._snapshots.values())
+        self._storage.registers.frozen = self._backup_freezes or any(self._snapshots.values())
 
     async def _drained(self) -> None:
         ends_ms = self._ports.clock.monotonic_ms() + BACKUP_DRAIN_MS_MAX

@@ -23,12 +23,14 @@ from quorate.node.consensus.completions import Deliveries
 from quorate.node.consensus.watches import Watches
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_UNCHANGED, long_write_ms
+from quorate.node.groups.service import Groups
 from quorate.node.leases.origin_nodes import OriginNodes
 from quorate.node.pages.replica.tree_builder import TreeBuilder
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS, OwnCommitRecords
 from quorate.node.transactions.intent_types import CommitRecord, Intent, KeyName, Step
+from quorate.node.transactions.one_round import OneRoundCommits
 from quorate.node.transactions.protocol import (
     ABORTED,
     APPLY,
@@ -60,14 +62,20 @@ class Committer:
     """Runs this node's transactions. `node.transactions.protocol.Transactions` describes the methods."""
 
     def __init__(
-        self, node: NodeContext, deliveries: Deliveries, origin_nodes: OriginNodes, backup_pause: BackupPause
+        self,
+        node: NodeContext,
+        groups: Groups,
+        deliveries: Deliveries,
+        origin_nodes: OriginNodes,
+        backup_pause: BackupPause,
     ) -> None:
         self._node = node
         self._deliveries = deliveries
         self._origin_nodes = origin_nodes
         self._backup_pause = backup_pause
-        self._read_speculatively = partial(read_speculatively, node)
-        self.watches = Watches(node)
+        self._read_speculatively = partial(read_speculatively, node, groups)
+        self._one_round = OneRoundCommits(node, groups, self.label, self.inquiry)
+        self.watches = Watches(node, groups)
         self._builder = TreeBuilder(node)
         self._commit_records = OwnCommitRecords(node, backup_pause)
 
@@ -79,6 +87,9 @@ class Committer:
             writes = [replace(write, bucket=self._live(_name(write))[0]) for write in request.writes]
             reads = {self._live(key): seen for key, seen in request.reads.items()}
             request = request._replace(writes=writes, reads=reads)
+        if (put := self._one_round.put_for(request)) is not None:
+            run(self._backup_pause.outside(partial(self._one_round.commit, request, put)), reply)
+            return
         commit = _Commit(self._node, request, self._distance_ms())
         run(self._backup_pause.outside(partial(self._run, commit, reply)), _ignore)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.base.failure import Failure
@@ -83,6 +84,16 @@ class LockTable:
         """Make a request that found an intent wait until the intent is applied or discarded."""
         self._hold(one, self.blocked.setdefault(key, []))
         self.on_blocked(key)
+
+    def holds_off(self, key: bytes, ticket: int) -> bool:
+        """True if another transaction than the one with `ticket` has locked the key."""
+        return key in self._locks and self._locks[key].ticket != ticket
+
+    def release(self, keys: list[bytes], ticket: int) -> None:
+        """Release the ticket's locks. The waiting requests run in the next iteration of the event loop."""
+        for key in keys if self._locks else ():
+            if key in self._locks and self._locks[key].ticket == ticket:
+                self._node.ports.scheduler.call_soon(partial(self._node.queues.resume, key, self._unlock(key)))
 
     def patient_until_ms(self, write: WaitingRequest, since_ms: float) -> float:
         """The time at which `write` stops waiting for the transaction that has held the key since `since_ms`.

@@ -44,6 +44,8 @@ RELEASE: Final = 11
 """Release the key's lock without writing."""
 WRITE: Final = 12
 """An ordinary put by the holder of the key's lock. It also releases the lock."""
+COMMIT_ALL: Final = 13
+"""Commit without intents, because all keys are in one replica group (`node.groups.commits`)."""
 
 NO_VERSION: Final = {1: 1}
 """A version that no key has, because member 0 does not exist."""
@@ -57,6 +59,11 @@ ABORTED: Final = 2
 def is_ordinary(step: Step | None) -> bool:
     """True if a put with this step is an ordinary write, not a part of the commit protocol."""
     return step is None or step.action == WRITE
+
+
+def is_repeatable(step: Step | None) -> bool:
+    """True if a numbered put with this step may be sent again, because it finds the reply to its first attempt."""
+    return step is None or step.action in (WRITE, COMMIT_ALL)
 
 
 def needs_commit_records(step: Step | None) -> bool:

@@ -108,6 +108,8 @@ class SnapshotPins:
             share.used_ms = self._ports.clock.monotonic_ms()
         if isinstance(message, SnapshotRead):
             reply(_read(None if share is None else share.pin, message))
+        elif share is not None and message.stage == PIN:
+            self._node.storage.tails.when_applied(share.bucket, partial(self._on_applied, share, message, reply))
         elif share is not None:
             reply(self._step(share, message))
         elif message.stage != DRAIN:
@@ -117,6 +119,11 @@ class SnapshotPins:
         else:
             self._begin(message.snapshot, message.bucket)
             self._pause.drain_for(message.snapshot, partial(self._on_drained, message.id, reply))
+
+    def _on_applied(
+        self, share: _Share, message: SnapshotStep, reply: Callable[[PeerMessage], object], is_applied: bool
+    ) -> None:
+        reply(self._step(share, message) if is_applied else SnapshotReply(message.id, Status.NOT_READY))
 
     def _on_drained(self, question: int, reply: Callable[[PeerMessage], object], _: None) -> None:
         reply(SnapshotReply(question, Status.OK, self._pause.is_drained))

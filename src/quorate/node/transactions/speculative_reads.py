@@ -13,11 +13,12 @@ from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import has_expired
+from quorate.node.groups.service import Groups
 from quorate.node.transactions.intent_types import KeyName
 from quorate.node.versions.results import got
 
 
-def read_speculatively(node: NodeContext, name: KeyName) -> GetResult | None:
+def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetResult | None:
     """Read the local copy of a key. Return None if the copy is large, unusable or likely to be stale.
 
     `name` is (bucket, key), and the bucket's name includes its epoch (`node.buckets.bucket_epochs`).
@@ -31,7 +32,7 @@ def read_speculatively(node: NodeContext, name: KeyName) -> GetResult | None:
     if key in registers.syncing or registers.doubts(key):
         return None
     try:
-        held = registers.held(key)
+        held = groups.latest(placement, key)
     except (StorageError, Overloaded):
         return None
     register, now_ms = held.register, node.ports.clock.wall_ms()

@@ -126,8 +126,14 @@ class BackupService:
         written.thread = threading.Thread(
             target=self._write, args=(written, writer), name="quorate-backup", daemon=True
         )
-        written.thread.start()
-        reply(Admin(self._document()))
+
+        def on_sealed(lacking: list[int]) -> None:
+            written.unfilled = sorted({*written.unfilled, *lacking})
+            written.traces = self._node.storage.registers.traced.traces()
+            written.thread.start()
+            reply(Admin(self._document()))
+
+        self._node.backup_pause.seal(on_sealed)
 
     def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
         node, pause = self._node, self._node.backup_pause
@@ -136,8 +142,9 @@ class BackupService:
             pause.drain(lambda _: reply(answer))
             return
         if stage == "FREEZE":
-            pause.freeze()
-        elif stage == "RENEW" and pause.holds_for_backup:
+            pause.freeze(lambda _: reply(answer))
+            return
+        if stage == "RENEW" and pause.holds_for_backup:
             pause.renew()
         elif stage == "END":
             pause.end()
@@ -213,7 +220,8 @@ class BackupService:
         """Cancel the part that is being written, and wait for its thread. The store may be closed afterwards."""
         if self._written is not None and self._running():
             self._written.progress.cancelled.set()
-            self._written.thread.join(STOP_TIMEOUT_S)
+            if self._written.thread.is_alive():
+                self._written.thread.join(STOP_TIMEOUT_S)
 
     def _running(self) -> bool:
         return self._written is not None and not self._written.ended

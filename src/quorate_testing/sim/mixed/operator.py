@@ -78,6 +78,9 @@ class Operator:
     def set_bucket(self, name: str, **changes: str) -> None:
         self.order(lambda node, reply: node.set_bucket(name.encode(), changes, reply))
 
+    def raise_level(self) -> None:
+        self.order(lambda node, reply: node.raise_feature_level(reply))
+
     def convert(self, name: str, conflicts: str) -> None:
         """Order the change again if a fault has made the cluster take it back."""
         changes = {"conflicts": conflicts, "strict": "default"}

@@ -126,6 +126,7 @@ class MixedSimulation:
             layout=Layout(16, regions=sizes if regions else (), distances_ms=distances_ms),
             skew_ms=rng.choice((0.0, 0.0, 3.0, 40.0)),
             level=self.options.level,
+            may_upgrade="fault" in self._features,
         )
 
     def _ttl_s(self, rng: SeededRng) -> int:
@@ -223,6 +224,8 @@ class MixedSimulation:
         if clients.disturbed:
             self._schedule_faults(number, rng)
         self._meanwhile(number)
+        if number == 1 and self.cluster.upgrades:
+            self.loop.after_ms(self._streams.stream("upgrade", number).uniform(0.0, 50.0), self._operator.raise_level)
         flush = self._act(f"x{number}", "flush", 0.3)
         if flush:
             self._flush(flush.rng)

@@ -1,14 +1,15 @@
-"""Planted bugs in buckets without conflicts: promises, votes, ballots and majorities of their keys' replicas."""
+"""Planted bugs in the consensus for each key, which serves `conflicts=none` buckets at feature level 9."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 
+from quorate.compat.per_key import acceptor, proposer
+from quorate.compat.per_key.promises import Promises
+from quorate.compat.per_key.proposer import RegisterOperation
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.node.consensus import acceptor, proposer, register_values, registers
-from quorate.node.consensus.promises import Promises
-from quorate.node.consensus.proposer import RegisterOperation
+from quorate.node.consensus import register_values, registers
 from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.votes import RegisterVotes
@@ -21,7 +22,7 @@ LINKS: Final = ("partition", "one way", "isolate", "slow link", "loss", "pause",
 
 
 def _options(*faults: str) -> SimOptions:
-    return SimOptions(seconds=10, clients=1, keys=1, cold_keys=2, register_clients=6, faults=faults)
+    return SimOptions(seconds=10, clients=1, keys=1, cold_keys=2, register_clients=6, faults=faults, level=9)
 
 
 CUT: Final = _options(*LINKS)

@@ -34,6 +34,7 @@ SUBJECTS: Final = (
     "incarnations",
     "buckets",
     "registers",
+    "groups",
     "regions",
     "data_model",
     "transactions",

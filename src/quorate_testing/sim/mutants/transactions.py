@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.compat.per_key import proposer
 from quorate.data.transactions.attempts import Attempts
 from quorate.dynamo.quorum.requests import GetRequest
-from quorate.node.consensus import proposals, proposer
+from quorate.node.consensus import proposals
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.crdt.changes import ALWAYS
 from quorate.node.requests import PutRequest
@@ -22,13 +24,15 @@ from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.transactions import run
 
-CALM: Final = SimOptions(workload="transactions", seconds=4, clients=8, faults=())
-WIDE: Final = SimOptions(workload="transactions", seconds=2.5, nodes=7, clients=16, faults=())
+_options: Final = partial(SimOptions, workload="transactions", level=9)
+"""At this level, every transaction of several keys uses intents."""
+CALM: Final = _options(seconds=4, clients=8, faults=())
+WIDE: Final = _options(seconds=2.5, nodes=7, clients=16, faults=())
 """Keys with different replicas are copied at different moments."""
-STRUCK: Final = SimOptions(workload="transactions", seconds=10, nodes=5, faults=("kill", "pause", "isolate", "one way"))
-PAUSED: Final = SimOptions(workload="transactions", seconds=10, nodes=7, faults=("pause",))
-BRIEF: Final = SimOptions(workload="transactions", seconds=0.5, nodes=5, faults=())
-DARK: Final = SimOptions(workload="transactions", seconds=2, nodes=7, clients=2, durability="os", faults=(BLACKOUT,))
+STRUCK: Final = _options(seconds=10, nodes=5, faults=("kill", "pause", "isolate", "one way"))
+PAUSED: Final = _options(seconds=10, nodes=7, faults=("pause",))
+BRIEF: Final = _options(seconds=0.5, nodes=5, faults=())
+DARK: Final = _options(seconds=2, nodes=7, clients=2, durability="os", faults=(BLACKOUT,))
 WHY: Final = "only this workload has transactions"
 CHECKS: Final = ("serial", "bank", "atomic")
 

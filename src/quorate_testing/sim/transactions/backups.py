@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.base.errors import DamagedRecord
@@ -23,6 +24,7 @@ from quorate_testing.sim.faults.scene import Occurrence, Scene
 COPY_SPREADS_MS: Final = (5.0, 50.0, 400.0)
 """How far apart the nodes may make their copies."""
 DRAIN_LIMIT_MS: Final = 1_200
+Step = Callable[[int, Callable[[object], None]], None]
 
 
 class Backup(NamedTuple):
@@ -55,6 +57,7 @@ class BackupRun:
             if (machine := cluster.machines[number]).node is not None and _can_copy(cluster, machine)
         }
         self._parts: dict[int, list[StoredRecord]] = {}
+        self._lacking: dict[int, list[int]] = {}
         self._draining = len(self._nodes)
         self.backup: Backup | None = None
         scene.note(act, "backup", f"begins on {[*self._nodes]}")
@@ -83,21 +86,52 @@ class BackupRun:
     def _freeze(self) -> None:
         rng = self._act.rng
         spread_ms = rng.choice(COPY_SPREADS_MS)
-        for number, node in self._nodes.items():
-            self._at(number, rng.random(), node.backup_pause.freeze)
-            self._at(number, 1.0 + spread_ms * rng.random(), lambda number=number: self._copy(number))  # type: ignore[misc]
-            self._at(number, 2.0 + spread_ms, node.backup_pause.end)
-        self._cluster.loop.after_ms(3.0 + spread_ms, self._finish)
+        self._stage(
+            lambda number, done: self._nodes[number].backup_pause.freeze(done), 1.0, partial(self._seal, spread_ms)
+        )
 
-    def _copy(self, number: int) -> None:
+    def _seal(self, spread_ms: float) -> None:
+        def seal(number: int, done: Callable[[object], None]) -> None:
+            self._nodes[number].backup_pause.seal(partial(self._copy, number, done))
+
+        def end(number: int, done: Callable[[object], None]) -> None:
+            self._nodes[number].backup_pause.end()
+            done(None)
+
+        self._stage(seal, spread_ms, lambda: self._stage(end, 1.0, self._finish))
+
+    def _stage(self, step: Step, spread_ms: float, then: Callable[[], None]) -> None:
+        """Run `step` on each node at a random moment. Go on when all have answered, or without those that are late."""
+        awaited = set(self._nodes)
+
+        def go_on() -> None:
+            timeout.cancel()
+            for number in awaited:
+                self._nodes.pop(number, None)
+            awaited.clear()
+            self._cluster.loop.after_ms(0.0, then)
+
+        def done(number: int, _: object) -> None:
+            if awaited == {number}:
+                awaited.clear()
+                go_on()
+            awaited.discard(number)
+
+        timeout = self._cluster.loop.after_ms(spread_ms + DRAIN_LIMIT_MS, go_on)
+        for number in sorted(awaited):
+            self._at(number, spread_ms * self._act.rng.random(), partial(step, number, partial(done, number)))
+
+    def _copy(self, number: int, done: Callable[[object], None], lacking: list[int]) -> None:
+        self._lacking[number] = lacking
         part = self._parts[number] = []
         for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items()):
             with suppress(DamagedRecord):
                 part.append((key, unpack(key, stored)[2]))
+        done(None)
 
     def _finish(self) -> None:
         nodes = self._nodes
-        unfilled = {number: node.bootstrap.partitions for number, node in nodes.items()}
+        unfilled = {number: {*node.bootstrap.partitions, *self._lacking[number]} for number, node in nodes.items()}
         if (
             self._cluster.ring.version != self._ring.ring.version
             or any(node.backup_pause.lapsed for node in nodes.values())

@@ -58,6 +58,7 @@ class Phases(ABC, Generic[L]):
             layout=choices.layout,
             table=choices.table,
             level=options.level,
+            may_upgrade=MEMBERSHIP in options.faults,
         )
         self.load = load(cluster, streams, self.trace, options.clients)
         self._faults = Faults(cluster, self.load, streams, self.trace, options.faults, options.skipped)
@@ -137,6 +138,8 @@ class Phases(ABC, Generic[L]):
             self._changes.start()
         self._tuning.start()
         self._schedule()
+        if self.cluster.upgrades:
+            self.loop.after_ms(1_000 * self.options.seconds * self._rng.random(), self._operator.raise_level)
         self.loop.run_until(self.loop.now_us + int(1_000_000 * self.options.seconds))
         for part in (self._changes, self._tuning, self.load, self._faults):
             part.stop()

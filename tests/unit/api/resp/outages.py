@@ -6,7 +6,7 @@ from typing import Any
 
 from quorate.base.failure import Failure
 from quorate.node.requests import PutRequest
-from quorate.node.transactions.protocol import COMMIT
+from quorate.node.transactions.protocol import COMMIT, COMMIT_ALL
 from tests.unit.transaction_cluster import TransactionCluster
 
 KEY = "b:jobs"
@@ -25,7 +25,7 @@ class Outage:
 
     def _send(self, request: PutRequest, reply: Any) -> None:
         failure = Failure("unknown", "no answer")
-        if self._ended or (self.commit is None and request.step is not None and request.step.action != COMMIT):
+        if self._ended or (self.commit is None and request.step and request.step.action not in (COMMIT, COMMIT_ALL)):
             self._put(request, reply)
         elif self.commit is None and self._done:
             self.commit = request

@@ -178,6 +178,7 @@ def test_an_item_has_the_replicas_of_its_completion_records_and_of_a_stream_with
         update = {"UpdateExpression": "ADD n :one", "TableName": TABLE, "Key": item(pk=str(number))}
         replies = cluster.send("UpdateItem", update | values(one=1), attempt=Attempt(str(number), is_retry=False))
         cluster.until(replies.copy)
+    cluster.apply_tails()
     stored = {key for engine in cluster.engines.values() for key, _ in engine.scan(Space.DATA, b"", b"\xff")}
     view, bucket = cluster.nodes[1].view, bucket_of(TABLE)
     placed = {

@@ -40,7 +40,7 @@ def test_each_put_replaces_the_last_whoever_coordinates() -> None:
 
 
 def test_a_put_takes_one_round_trip_and_a_get_too() -> None:
-    cluster = a_cluster()
+    cluster = a_cluster(level=9)
     first = cluster.preference_list(b"k")[0][0]
     put(cluster, first, b"1")
     cluster.world.run(50)
@@ -250,7 +250,7 @@ def test_a_replica_that_has_forgotten_votes_again_when_it_has_learned(loss: str,
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("before", [b"old", b""])
 def test_an_interrupted_write_is_ended(before: bytes) -> None:
-    cluster = a_cluster()
+    cluster = a_cluster(level=9)
     first, second, third = cluster.preference_list(b"k")[0]
     if before:
         put(cluster, second, before)
@@ -269,7 +269,7 @@ def test_an_interrupted_write_is_ended(before: bytes) -> None:
 
 
 def test_a_promise_that_only_one_replica_has_given_is_ended() -> None:
-    cluster = a_cluster()
+    cluster = a_cluster(level=9)
     first, _, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
     store = promise(cluster, third)
@@ -299,7 +299,7 @@ def test_a_replica_whose_disk_fails_does_not_vote(monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_promise_outlives_its_process() -> None:
-    cluster = a_cluster()
+    cluster = a_cluster(level=9)
     third = cluster.preference_list(b"k")[0][2]
     given = promise(cluster, third).promises.given
     cluster.world.run(50)
@@ -315,7 +315,7 @@ def test_a_forgotten_promise_is_caught() -> None:
 
 
 def test_a_copy_that_came_by_repair_after_a_promise_is_no_vote() -> None:
-    cluster = a_cluster()
+    cluster = a_cluster(level=9)
     first, _, third = cluster.preference_list(b"k")[0]
     cluster.cut(first, third)
     put(cluster, first, b"1")
@@ -332,7 +332,7 @@ def test_a_repaired_copy_that_votes_is_caught() -> None:
 
 
 def test_a_round_ends_with_the_version_of_its_ring() -> None:
-    cluster = a_cluster()
+    cluster = a_cluster(level=9)
     first = cluster.preference_list(b"k")[0][0]
     put(cluster, first, b"1")
     assert isinstance(cluster.call(lambda reply: cluster.nodes[first].set_bucket(b"x", {"ttl": "5"}, reply)), Admin)

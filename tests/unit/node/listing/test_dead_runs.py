@@ -13,7 +13,7 @@ import pytest
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.messages import PeerMessage
-from quorate.node.consensus.messages import RegisterAccept
+from quorate.node.groups.messages import Accept
 from quorate.node.listing import dead_runs, scanner
 from quorate.node.listing.dead_runs import Crossing, DeadRuns
 from quorate.node.listing.listing import SETTLED_MS
@@ -48,7 +48,7 @@ class Queue(SmallCluster):
         self.world.run(2 * SETTLED_MS)
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if not (target in self.deaf and isinstance(message, RegisterAccept)):
+        if not (target in self.deaf and isinstance(message, Accept)):
             super().transmit(sender, target, message)
 
     def listed(self, node: int = 1, bucket: bytes = b"b", **more: Any) -> list[int]:

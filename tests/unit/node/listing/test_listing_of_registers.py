@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.keyspace import ALL_BUCKETS
+from quorate.compat.per_key.messages import RegisterAccept
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.messages import PeerMessage
-from quorate.node.consensus.messages import RegisterAccept
 from quorate.node.requests import PutRequest
 from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.small_cluster import SmallCluster
@@ -27,7 +27,7 @@ class Cluster(SmallCluster):
     def __init__(self) -> None:
         self.deaf: list[int] = []
         self.sent: list[PeerMessage] = []
-        super().__init__(3, defaults=BucketProperties(conflicts="none", strict=True))
+        super().__init__(3, defaults=BucketProperties(conflicts="none", strict=True), level=9)
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         self.sent.append(message)
@@ -92,6 +92,6 @@ def test_a_healthy_listing_reads_no_single_key() -> None:
 
 @pytest.mark.parametrize("listing", LISTINGS)
 def test_a_cluster_with_fewer_nodes_than_r_lists_its_keys(listing: KeysRequest) -> None:
-    cluster = SmallCluster(1, defaults=BucketProperties(conflicts="none", strict=True))
+    cluster = SmallCluster(1, defaults=BucketProperties(conflicts="none", strict=True), level=9)
     cluster.put(1, KEY, b"v")
     assert len(cluster.call(lambda reply: cluster.nodes[1].keys(listing, reply)).keys) == 1

@@ -14,11 +14,11 @@ from quorate.base.limits import PAGES_KEPT_MS
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.consensus.messages import RegisterAccept
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import ASSIGN, Change, adopts
 from quorate.node.crdt.elements import HASH
 from quorate.node.crdt.sums import observed_resets_in
+from quorate.node.groups.messages import Accept
 from quorate.node.pages.messages import PagesOffer
 from quorate.node.plain.replacing import begin_second_round
 from quorate.node.requests import PutRequest
@@ -148,7 +148,8 @@ def test_a_transaction_renames_large_collections_and_goes_on_with_them():
     found = [list(map(int, redis.call("LRANGE", key, 0, -1))) for key in ("b:a", "b:z", "b:d", "b:f")]
     assert found == [[], list(range(1, 20)), list(range(20)), list(range(21))]
     assert 0 < redis.call("TTL", "b:z") <= 100
-    registers = [decode_register(one.body) for _, _, one in cluster.sent if isinstance(one, RegisterAccept)]
+    entries = [entry for _, _, one in cluster.sent if isinstance(one, Accept) for entry in one.entries]
+    registers = [decode_register(body) for entry in entries for body in entry.records.values()]
     intents = [one.pending.intent.write for one in registers if one.pending and one.pending.intent]
     assert intents and not any(adopts(msgpack.decode(write, type=PutRequest).changes) for write in intents if write)
 

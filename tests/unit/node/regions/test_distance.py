@@ -25,7 +25,7 @@ from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.requests import TICK_MS
-from quorate.node.consensus.messages import RegisterAccept
+from quorate.node.groups.messages import Accept
 from quorate.node.requests import PutRequest
 from quorate.node.store import Admin
 from tests.sampling import examples
@@ -251,7 +251,7 @@ def test_all_nodes_hand_a_put_to_the_same_replica_wherever_they_are() -> None:
     cluster.delay_ms = {2: 100, 4: 100, 6: 100}
     for number in (1, 2, 3, 4, 5, 6) * 3:
         assert isinstance(cluster.put(number, b"key", b"from %d" % number), PutResult)
-    proposers = {sender for sender, _, message in cluster.sent if isinstance(message, RegisterAccept)}
+    proposers = {sender for sender, _, message in cluster.sent if isinstance(message, Accept)}
     assert len(proposers) == 1
 
 

@@ -17,6 +17,7 @@ from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 
 def copy_of(cluster: TransactionCluster, node: int) -> list[StoredRecord]:
+    cluster.call(cluster.nodes[node].backup_pause.seal)
     stored = cluster.engines[node].data.items()
     return sorted((key, unpack(key, value)[2]) for (space, key), value in stored if space == Space.DATA)
 

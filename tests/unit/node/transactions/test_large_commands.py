@@ -112,6 +112,7 @@ def test_a_step_that_a_busy_node_refuses_is_repeated(cluster: TransactionCluster
         else:
             put(request, reply)
 
+    cluster.use_intents(1)
     cluster.send_steps_by(1, send)
     assert cluster.client(1).call(*mset("new", keys)) == b"OK" and not refusals
     assert set(cluster.client(2).call("MGET", *keys)) == {b"new"}

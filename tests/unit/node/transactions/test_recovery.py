@@ -93,6 +93,7 @@ def test_a_commit_without_an_answer_is_applied_once(cluster: TransactionCluster,
         lost.append(request)
         put(request, lambda _: reply(unknown)) if arrives else reply(unknown)
 
+    cluster.use_intents(1)
     cluster.send_steps_by(1, lose_first_commit)
     assert cluster.client(1).multi(TRANSFER) == [-3, 3]
     cluster.call(lambda reply: put(lost[0], reply))
@@ -113,7 +114,7 @@ def test_tombstones_with_an_intent_or_a_mark_are_not_collected(cluster: Transact
     kept = cluster.stop_before(1, APPLY)
     cluster.client(1).multi([["DEL", "b:x"], ["SET", "c:y", 2]])
     assert kept
-    cluster.world.run(10)
+    cluster.apply_tails()
     node, far_ms = cluster.nodes[2], 1 << 50
     entries = [(key, node.storage.registers.held(key).digest) for key in node.storage.registers.open]
     assert len(entries) == 2

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk
 from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.versions.record_types import Context
-from quorate.node.consensus.messages import RegisterAccept, RegisterAsk
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.consensus.registers import decode_register, senders_of
 from quorate.node.requests import PutRequest
@@ -23,7 +23,7 @@ from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 
 def test_a_repeated_transaction_on_two_keys_takes_three_writes() -> None:
-    cluster = TransactionCluster()
+    cluster = TransactionCluster(level=9)
     client = cluster.client(1)
     client.multi(TRANSFER)
     cluster.world.run(100)
@@ -37,7 +37,7 @@ def test_a_repeated_transaction_on_two_keys_takes_three_writes() -> None:
 
 
 def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keeps_one_mark() -> None:
-    cluster = TransactionCluster()
+    cluster = TransactionCluster(level=9)
     client = cluster.client(1)
     client.multi(TRANSFER)
     cluster.world.run(100)
@@ -52,7 +52,7 @@ def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keep
 
 @pytest.mark.parametrize("command", ["LLEN", "LPOP"])
 def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
-    cluster = TransactionCluster()
+    cluster = TransactionCluster(level=9)
     client = cluster.client(1)
     client.call("RPUSH", "b:jobs", "job")
     cluster.sent.clear()

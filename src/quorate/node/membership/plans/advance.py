@@ -70,7 +70,7 @@ from quorate.node.membership.joint import Change, JointPlacements
 class Waiting(msgspec.Struct, frozen=True):
     """What the next stage of a plan is waiting for, as `quorate transfers` shows it."""
 
-    what: Literal["connection", "bootstrap", "confirmation", "remedy"]
+    what: Literal["connection", "bootstrap", "confirmation", "remedy", "handover"]
     members: tuple[int, ...]
     """The members that the plan waits for. If `what` is "confirmation", it may need only `missing` of them."""
     missing: int
@@ -83,6 +83,8 @@ class Waiting(msgspec.Struct, frozen=True):
         who = ", ".join(names.get(number, f"member {number}") for number in self.members)
         if self.what == "connection":
             return f"{who} must connect first; until then reads and writes go on as before"
+        if self.what == "handover":
+            return f"{who} must hand their last conflicts=none writes to the new replicas"
         if self.what == "remedy":
             return f"{who} started with empty disks, and transactions could be half-applied. See `quorate status`"
         waiting = "1 partition waits" if self.partitions == 1 else f"{self.partitions} partitions wait"

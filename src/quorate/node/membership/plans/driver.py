@@ -20,12 +20,14 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Callable
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.gossiper import GossipRounds
@@ -82,6 +84,8 @@ class PlanDriver:
         self._gossip = gossip
         self._plan_bootstrap = plan_bootstrap
         self._emptied = node.storage.emptied
+        self.undrained: Callable[[], list[tuple[int, ...]]] = list
+        """Returns the replica groups that have yet to hand over the keys that the plan takes from them."""
         self._barring: tuple[int, ...] = ()
         """The members that vetoed the next stage when this node last asked."""
         self._may_since_ms: float | None = None
@@ -188,6 +192,9 @@ class PlanDriver:
                 return Waiting("bootstrap", walking, len(walking), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
             return readers_away(joint, down, quorums)
+        if not joint.reads_before and self._view.level >= GROUPS_LEVEL and (groups := self.undrained()):
+            voters = tuple(sorted({voter for group in groups for voter in group} - set(self._view.ring.stopped)))
+            return waiting or Waiting("handover", voters, len(voters), 0)
         return waiting
 
     def _tick(self) -> None:

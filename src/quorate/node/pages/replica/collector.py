@@ -143,7 +143,12 @@ class PageCollector:
             hint = self._storage.commits.get_hint(hint_key(replica, key))
             if hint is not None:
                 roots += roots_in(unpack_hint(hint_key(replica, key), hint).body)
-        return [*roots, *self._store.staged(key), *self._transfer.fetching.get(key, ())]
+        return [
+            *roots,
+            *self._storage.tails.roots(key),
+            *self._store.staged(key),
+            *self._transfer.fetching.get(key, ()),
+        ]
 
     async def _collect(self, keys: list[bytes], admitted: bool) -> None:
         """Collect the garbage of `keys`. With `admitted`, obey the rate limit of background work."""

@@ -10,11 +10,12 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.base.errors import Overloaded, StorageError
+from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.node_ports import Ports
+from quorate.compat.per_key.promises import Promises
 from quorate.dynamo.versions.record_types import Context
-from quorate.node.consensus.promises import Promises
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_ABSENT, IF_UNCHANGED
@@ -74,4 +75,6 @@ class Settling:
 def _is_here(view: NodeView, key: bytes) -> bool:
     """True if `key` is still in a `conflicts=none` bucket, and this node is still one of its replicas."""
     bucket = view.bucket_of(key)
+    if view.level >= GROUPS_LEVEL:
+        return False
     return bucket.serialised and bucket.placement_of(key).coordinates and not view.discards(key)

@@ -11,10 +11,10 @@ from quorate.base.errors import DamagedRecord, Overloaded, PeerError, StorageErr
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.dynamo.versions.actor import member_of
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
-from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_store import Held, marker_after
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import ROUND_MAX, pending_of, register_of_peer

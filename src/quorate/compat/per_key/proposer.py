@@ -19,7 +19,8 @@ from typing import Any, ClassVar, Final
 
 from quorate.base.errors import Overloaded, PeerError, StorageError
 from quorate.base.failure import Failure, FailureKind
-from quorate.base.limits import RECORD_BYTES_MAX
+from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk, RegisterReply
+from quorate.compat.per_key.upgrade import hand_to_group, has_groups
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.ring.schemes import is_copied
@@ -28,8 +29,7 @@ from quorate.dynamo.versions.record import Actor, Dot, Record
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.net.messages import Status
 from quorate.node.buckets.live_buckets import RETIRED, LiveBuckets
-from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
-from quorate.node.consensus.proposals import OwnEvents, applied, apply_once, encoded
+from quorate.node.consensus.proposals import TOO_LARGE, OwnEvents, applied, apply_once, encoded, is_too_large
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register
 from quorate.node.consensus.register_values import RegisterValue, Result
 from quorate.node.consensus.registers import (
@@ -62,7 +62,6 @@ OUTBID_WAIT_MS: Final = 30
 """How long a proposer that one replica has outbid still waits for the other replicas' answers."""
 _OK: Final = int(Status.OK)
 _BROKEN: Final = "an internal error has ended the request; the log has more"
-_TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
 _CONVERTED: Final = "the bucket has just become always writable"
 
 
@@ -179,6 +178,9 @@ class RegisterOperation:
     def _begin(self) -> None:
         node, key = self._node, self._key
         view = node.view
+        if has_groups(node):
+            self._hand_to_group()
+            return
         self._version, self._ballot = view.version, NO_BALLOT
         self._bucket = bucket = view.bucket_of(key)
         placement = bucket.placement_of(key)
@@ -211,6 +213,14 @@ class RegisterOperation:
             self._ask(NO_BALLOT)
         else:
             self._prepare()
+
+    def _hand_to_group(self) -> None:
+        requests, self._requests = self._requests, []
+        self._node.peers.requests.close(self._id)
+        self._id = 0
+        self._node.load.in_flight -= 1
+        self._done(self._key)
+        hand_to_group(self._node, self._key, requests, self._proposed)
 
     def _precompute(self, wanted: NeedsSteps, pages: PageSet, minted: Actor) -> None:
         """Compute a large write in steps, without blocking the event loop, and then restart this operation.
@@ -259,7 +269,7 @@ class RegisterOperation:
 
     def _value_of(self, base: Record | None) -> tuple[RegisterValue, OwnEvents]:
         node = self._node
-        events = OwnEvents(node.storage.new_versions, base, self._held)
+        events = OwnEvents(node.storage.new_versions, self._held.marker_for(base))
         pages, clock, fanout = self._pages, node.ports.clock, node.ports.options.page_fanout
         if pages is not None and pages.incremental is not None:
             events.minted = pages.incremental.minted
@@ -469,10 +479,9 @@ class RegisterOperation:
             ballot = self._held.ballot
         assert value.record is not None, "a value that was not decided is one"
         ballot = Ballot(ballot.ring_version, ballot.round, ballot.proposer, ballot.step + 1)
-        body = encoded(self._node.view, self._key, base, value, value.record, ballot)
-        # The limit is higher during a transaction, because the record then also holds the pending write.
-        if len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3):
-            self._fail("caller", _TOO_LARGE)
+        body = encoded(self._node.view, self._key, base, value, value.record, ballot)[1]
+        if is_too_large(body, value):
+            self._fail("caller", TOO_LARGE)
         elif self._registers.frozen and value.pending != pending_of(self._held.register):
             self._fail("overloaded", "a transaction on this key waits for a backup to begin")
         elif not continues_round and self._is_overtaken(ballot):

@@ -1,0 +1,269 @@
+"""Runs requests at a group's leader, on the latest records, decided or not.
+
+The code for one key is that of every `conflicts=none` write (`node.consensus.register_values`). A request never waits
+for the round of an earlier one, so a busy key is as fast as the leader's processor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from quorate.base.errors import CallerError, Overloaded, StorageError
+from quorate.base.failure import Failure, FailureKind
+from quorate.dynamo.versions.actor import EPOCH_MASK
+from quorate.dynamo.versions.record import Actor, Record
+from quorate.node.buckets.live_buckets import LiveBuckets
+from quorate.node.consensus.proposals import OwnEvents, apply_once
+from quorate.node.consensus.register_store import Held
+from quorate.node.consensus.register_values import RegisterValue, Result
+from quorate.node.context import NodeContext
+from quorate.node.crdt.changes import long_write_ms
+from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.groups.commits import NEEDS_INTENTS, apply_all, may_commit_together, others_of
+from quorate.node.groups.key_writes import KeyWrite, is_group_ballot, latest_record
+from quorate.node.groups.leader import Leader, Reply
+from quorate.node.groups.loads import Loads
+from quorate.node.pages.incremental_write import NeedsSteps
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, precompute
+from quorate.node.requests import PutRequest
+from quorate.node.transactions.intents import Blocked
+from quorate.node.transactions.lock_table import LockTable
+from quorate.node.transactions.protocol import APPLY, COMMIT_ALL, needs_sync
+from quorate.node.transactions.traces import ANY, WRITTEN
+
+
+class Job:
+    """Requests for one key, which hold its queue until `done` is called."""
+
+    def __init__(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
+        self.key = key
+        self.requests = requests
+        self.done = done
+        self.one_by_one = False
+        self.pages: PageSet | None = None
+        """The pages that were prepared in steps for the first request, a large write."""
+        self.precomputations = 0
+
+
+def fail(node: NodeContext, requests: list[WaitingRequest], kind: FailureKind, message: str) -> None:
+    for one in requests:
+        if isinstance(one.request, PutRequest):
+            one.answer(node.load.put_failed(Failure(kind, message)))
+        else:
+            one.answer(node.load.get_failed(Failure("unavailable", message)))
+
+
+def lacking_majority(node: NodeContext, missing: list[int]) -> str:
+    return f"a majority of the key's replicas is needed, and cannot be reached: {', '.join(node.peers.names(missing))}"
+
+
+def _commit_of(one: WaitingRequest) -> PutRequest | None:
+    request = one.request
+    is_commit = isinstance(request, PutRequest) and request.step is not None and request.step.action == COMMIT_ALL
+    return request if is_commit else None
+
+
+class Executor:
+    def __init__(
+        self,
+        node: NodeContext,
+        live_buckets: LiveBuckets,
+        lock_table: LockTable,
+        loads: Loads,
+        serves: Callable[[Leader, bytes], bool],
+        resume: Callable[[Job], None],
+    ) -> None:
+        """`serves(leader, key)` is True if the key is in that leader's group now. `resume` continues a paused job."""
+        self._node = node
+        self._live_buckets = live_buckets
+        self._lock_table = lock_table
+        self._loads = loads
+        self._serves = serves
+        self._resume = resume
+        self._registers = node.storage.registers
+        self._first_actor: Actor = 0
+
+    def use_new_actors(self) -> None:
+        """Stop writing as the actors used so far. A record may lack writes of theirs, whose dots must not repeat."""
+        self._first_actor = 0
+
+    def step(self, leader: Leader, job: Job) -> bool:
+        """Run the job's next requests. Returns False if the job has paused, and will be resumed."""
+        requests, count = job.requests, 1
+        commit = _commit_of(requests[0])
+        while commit is None and not job.one_by_one and count < len(requests) and _commit_of(requests[count]) is None:
+            count += 1
+        batch, node = requests[:count], self._node
+        try:
+            if not (self._run(leader, job, batch) if commit is None else self._commit(leader, job, commit)):
+                return False
+        except NeedsSteps:
+            job.one_by_one = True
+            return True
+        except CallerError as error:
+            if count > 1:
+                job.one_by_one = True
+                return True
+            fail(node, batch, "caller", str(error))
+        except Overloaded as error:
+            fail(node, batch, "overloaded", str(error))
+        except StorageError as error:
+            node.storage.pages.restore(error)
+            fail(node, batch, "unavailable", f"this node cannot read its copy of the key: {error}")
+        del requests[:count]
+        job.pages, job.precomputations = None, 0
+        return True
+
+    def _run(self, leader: Leader, job: Job, batch: list[WaitingRequest]) -> bool:
+        node, key = self._node, job.key
+        held = latest_record(self._registers, leader.tail, leader, key)
+        if self._must_load(leader, key, held):
+            self._load(job, [key])
+            return False
+        write = self._begin(key, held, [one.request for one in batch], job.pages)
+        value, bucket, marker = write.value, node.view.bucket_of(key), write.events.marker
+        value.pages.requires_steps = bool(value.fanout) and job.precomputations < PRECOMPUTATIONS_MAX
+        try:
+            results = [apply_once(node, leader.term.ring_version, bucket, key, value, one) for one in batch]
+        except NeedsSteps as wanted:
+            if len(batch) > 1:
+                raise
+            wanted.incremental.minted = 0 if write.events.marker == marker else write.events.marker
+            self._precompute(job, wanted, value.pages)
+            return False
+        syncs_step = self._registers.syncs_transactions and any(map(_needs_sync, batch))
+        if write.encode(node, leader.ballot, 0):
+            leader.write(key, write.body, write.store(node), bucket.synced or syncs_step, write.changes_pending)
+        synced = syncs_step or (bucket.synced and bool(write.body))
+        for one, result in zip(batch, results, strict=True):
+            self._hold(leader, key, one, result, bool(write.body), synced)
+        return True
+
+    def _commit(self, leader: Leader, job: Job, request: PutRequest) -> bool:
+        """Run a transaction's commit: check the versions of all its keys, and write all of them or none."""
+        node, one, step = self._node, job.requests[0], request.step
+        assert step is not None
+        others = others_of(node, self._live_buckets, request)
+        keys = [job.key, *others]
+        refusal = None
+        if not all(may_commit_together(node, self._live_buckets, key) and self._serves(leader, key) for key in keys):
+            keys, refusal = keys[:1], NEEDS_INTENTS
+        found = {key: latest_record(self._registers, leader.tail, leader, key) for key in keys}
+        if unloaded := [key for key, held in found.items() if self._must_load(leader, key, held)]:
+            self._load(job, unloaded)
+            return False
+        writes = [self._begin(key, held, [others.get(key, request)], None) for key, held in found.items()]
+        locked = [key for key in keys if self._lock_table.holds_off(key, step.ticket)]
+        result, writes = apply_all(node, leader.term.ring_version, request, others, writes, locked, refusal)
+        changed = [write for write in writes if write.value.dot is not None]
+        buckets = {write.key[2 : 3 + write.key[2]] for write in changed}
+        trace = 0 if len(changed) < 2 else WRITTEN if len(buckets) == 1 else ANY
+        writes = [write for write in writes if write.encode(node, leader.ballot, trace if write in changed else 0)]
+        pushes = [write.store(node) for write in writes]
+        synced = any(node.view.bucket_of(write.key).synced for write in writes)
+        for write, push in zip(writes, pushes, strict=True):
+            leader.write(write.key, write.body, push, synced or trace > 0, trace > 0)
+        if request.delivery is not None:
+            leader.keep_current(request.delivery.member)
+        synced = synced or (trace > 0 and self._registers.syncs_transactions)
+        self._hold(leader, job.key, one, result, bool(writes), synced, [write.key for write in writes])
+        if changed:
+            self._lock_table.release(keys, step.ticket)
+        return True
+
+    def _hold(
+        self,
+        leader: Leader,
+        key: bytes,
+        one: WaitingRequest,
+        result: Result | Blocked,
+        has_written: bool,
+        synced: bool,
+        keys: list[bytes] | None = None,
+    ) -> None:
+        request, origin = one.request, 0
+        one.outcome = result
+        if not isinstance(request, PutRequest) or isinstance(result, Blocked):
+            has_written = False
+        elif request.delivery is not None:
+            origin = request.delivery.member
+        self._node.load.in_flight += 1
+        leader.hold(Reply(key, one, (keys or [key]) if has_written else []), synced, origin)
+
+    # --- records ---
+
+    def _must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
+        """True unless `held` is known to be the key's latest record.
+
+        A record from before the group may be one of several that were never decided, so it is loaded in any case.
+        """
+        if key in leader.records or key in leader.tail.recent or self._loads.is_loaded(key):
+            return False
+        if held.register is not None and not is_group_ballot(held.ballot):
+            return True
+        return not self._loads.is_complete(key, self._node.view.bucket_of(key).scheme)
+
+    def _load(self, job: Job, keys: list[bytes]) -> None:
+        node = self._node
+
+        def on_loaded(missing: list[int]) -> None:
+            if missing and node.view.version == version:
+                requests, job.requests = job.requests, []
+                fail(node, requests, "unavailable", lacking_majority(node, missing))
+            node.ports.scheduler.call_soon(partial(self._resume, job))
+
+        version = node.view.version
+        left_ms = max([one.ends_ms for one in job.requests]) - node.ports.clock.monotonic_ms()
+        self._loads.load(keys, max(1, int(left_ms)), on_loaded)
+
+    def _begin(self, key: bytes, held: Held, requests: list[object], pages: PageSet | None) -> KeyWrite:
+        node, storage = self._node, self._node.storage
+        base = KeyWrite.base_of(storage.pages, key, held)
+        events = OwnEvents(storage.new_versions, self._own_actor(base))
+        if pages is not None and pages.incremental is not None:
+            events.minted = pages.incremental.minted
+        elif (base is not None and base.elements) or any(map(_may_have_elements, requests)):
+            pages = storage.pages.of(key)
+        ttl_ms, fanout = node.view.bucket_of(key).ttl_ms, node.ports.options.page_fanout
+        value = RegisterValue(events.next, node.ports.clock, key, base, ttl_ms, pages, fanout)
+        return KeyWrite(key, held, base, value, events)
+
+    def _own_actor(self, record: Record | None) -> Actor:
+        """An actor of this node whose writes of the key are all in `record`, or 0. Raises `Overloaded`."""
+        if not self._first_actor:
+            self._first_actor = self._node.storage.epochs.mint()
+        first, found = self._first_actor, 0
+        if record is not None:
+            for actor in record.clock:
+                if first <= actor <= first | EPOCH_MASK and actor > found:
+                    found = actor
+        return found
+
+    def _precompute(self, job: Job, wanted: NeedsSteps, pages: PageSet) -> None:
+        """Compute a large write in steps, without blocking the event loop, and then resume its job."""
+        node, one = self._node, job.requests[0]
+        job.pages, job.one_by_one = pages, True
+        job.precomputations += 1
+        # The write of a committed transaction must not time out, because the key is unusable until it is applied.
+        is_committed = one.request.step is not None and one.request.step.action == APPLY
+
+        def on_precomputed(failure: Failure | None) -> None:
+            if failure is not None:
+                job.pages, job.precomputations = None, 0
+                fail(node, [job.requests.pop(0)], failure.kind, failure.message)
+            elif is_committed:
+                more_ms = long_write_ms(node.ports.options.request_timeout_ms, len(wanted.incremental.changes))
+                one.ends_ms = max(one.ends_ms, node.ports.clock.monotonic_ms() + more_ms)
+            self._resume(job)
+
+        precompute(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_precomputed)
+
+
+def _needs_sync(one: WaitingRequest) -> bool:
+    return isinstance(one.request, PutRequest) and needs_sync(one.request.step)
+
+
+def _may_have_elements(request: object) -> bool:
+    return isinstance(request, PutRequest) and (bool(request.changes) or request.step is not None)

@@ -1,0 +1,95 @@
+"""A voter's answers to the leader of a group: it promises terms and accepts entries, as a Paxos acceptor does."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from quorate.base.errors import PeerError
+from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
+from quorate.node.consensus.register_types import Ballot
+from quorate.node.consensus.registers import ROUND_MAX
+from quorate.node.context import NodeContext
+from quorate.node.groups.messages import Accept, Accepted, Entry, GroupMessage, Prepare, Promise
+from quorate.node.groups.tail import Tail, is_same_term
+from quorate.node.pages.layout import may_be_paged
+
+
+def check_term(member: int, term: Ballot, ring_version: int) -> None:
+    if term.proposer != member or term.ring_version != ring_version or term.round > ROUND_MAX or term.step:
+        raise PeerError(f"member {member} leads under {term}, which is not its own term or is out of bounds")
+
+
+class Follower:
+    """The caller has checked the ring version, and has stored the message's term as promised if it is the highest."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._store = node.storage.tails
+        self._commits = node.storage.commits
+
+    def on_prepare(self, member: int, message: Prepare, tail: Tail) -> None:
+        entries = list(tail.entries) if tail.promised == message.term and tail.last > message.last else []
+        remembers = self._store.remembers(tail)
+        promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, tail.floor, entries)
+        self._commits.wait(False, self._send_if_stored, (member, promise))
+
+    def on_accept(self, member: int, message: Accept, tail: Tail, age_ms: float) -> bool:
+        """Store the entries, and answer when they are written. Returns False if the message is not accepted."""
+        follows = tail.has(message.previous)
+        if tail.promised != message.term or not (follows or message.previous == message.floor):
+            refusal = Accepted(message.ring_version, tail.voters, tail.promised, message.serial, tail.last, True)
+            self._commits.wait(False, self._send_if_stored, (member, refusal))
+            return False
+        if self._must_wait(message, tail) or self.lacks_pages(member, message, age_ms, message.entries):
+            if follows:
+                tail.stable = max(tail.stable, min(message.stable, message.previous.step))
+            return False
+        self._store.accept(tail, message.previous, message.entries)
+        if not is_same_term(tail.last, message.term):
+            raise PeerError("a leader's entries do not end in its own term")
+        tail.stable = max(tail.stable, min(message.stable, tail.last.step))
+        if message.applies:
+            self._store.apply(tail, tail.stable)
+        return True
+
+    def answer(self, member: int, message: Accept, tail: Tail) -> None:
+        """Raise the floor as an accepted message says, and acknowledge it."""
+        if tail.has(message.floor):
+            self._store.raise_floor(tail, message.floor)
+        acknowledge = partial(self._acknowledge, member, message, tail, tail.last)
+        if message.syncs:
+            self._store.sync(tail, acknowledge)
+        else:
+            self._commits.wait(False, _call_if_stored, acknowledge)
+
+    def _acknowledge(self, member: int, message: Accept, tail: Tail, last: Ballot) -> None:
+        synced, applied = (tail.synced.step, tail.synced_applied) if is_same_term(tail.synced, last) else (0, 0)
+        answer = Accepted(message.ring_version, tail.voters, message.term, message.serial, last, False, synced, applied)
+        self._node.peers.send(member, answer)
+
+    def _must_wait(self, message: Accept, tail: Tail) -> bool:
+        """True if the disk is too far behind, or a backup is being taken and the leader has not paused transactions."""
+        if message.syncs and self._commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
+            return True
+        if self._store.is_being_copied:
+            return any(entry.has_transaction and not tail.has(entry.ballot) for entry in message.entries)
+        return False
+
+    def lacks_pages(self, member: int, message: GroupMessage, age_ms: float, entries: list[Entry]) -> bool:
+        """True if a record needs pages that are not here. They are fetched, and `message` is then delivered again."""
+        pages = self._node.storage.pages
+        for entry in entries:
+            for key, body in entry.records.items():
+                if may_be_paged(body) and pages.defers(member, message, age_ms, key, body):
+                    return True
+        return False
+
+    def _send_if_stored(self, answer: tuple[int, GroupMessage], durable: bool) -> None:
+        if durable:
+            self._node.peers.send(*answer)
+
+
+def _call_if_stored(callback: Any, durable: bool) -> None:
+    if durable:
+        callback()

@@ -1,0 +1,132 @@
+"""Planted bugs in replica groups: at least one for each invariant that `quorate.node.groups` lists."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.node.consensus.register_values import RegisterValue
+from quorate.node.groups import commits, executor, key_writes
+from quorate.node.groups.follower import Follower
+from quorate.node.groups.handover import Copier
+from quorate.node.groups.leader import Leader
+from quorate.node.groups.loads import Loads
+from quorate.node.groups.service import Groups
+from quorate.node.groups.tail import Fate, Tail
+from quorate.node.groups.tail_store import TailStore
+from quorate_testing.sim.mutants.patches import Patches
+from quorate_testing.sim.mutants.registry import mutant
+from quorate_testing.sim.options import SimOptions
+
+CHECKS: Final = ("serial", "bank", "atomic", "register")
+OPTIONS: Final = SimOptions(workload="transactions", seconds=4, nodes=3, level=10)
+WHY: Final = "only this workload has transactions"
+SCENARIO: Final = "it needs faults within milliseconds of a write; a scenario covers it"
+
+
+@mutant("A voter accepts entries from a term below the one that it has promised.", CHECKS, OPTIONS, WHY, SCENARIO)
+def a_voter_follows_a_deposed_leader(patches: Patches) -> None:
+    def on_accept(self: Any, member: int, message: Any, tail: Tail, age_ms: float) -> bool:
+        tail.promised = message.term
+        return bool(genuine(self, member, message, tail, age_ms))
+
+    genuine = patches.replace(Follower, "on_accept", on_accept)
+
+
+@mutant("A new leader keeps its own tail, although a voter has a later one.", CHECKS, OPTIONS, WHY, SCENARIO)
+def a_takeover_ignores_other_tails(patches: Patches) -> None:
+    def on_promise(self: Any, member: int, promise: Any) -> None:
+        genuine(self, member, replace(promise, last=min(promise.last, self.tail.last), entries=[]))
+
+    genuine = patches.replace(Leader, "on_promise", on_promise)
+
+
+@mutant("A voter that has lost its disk counts in a takeover like any other.", CHECKS, OPTIONS, WHY, SCENARIO)
+def a_forgetful_voter_counts_in_a_takeover(patches: Patches) -> None:
+    patches.replace(TailStore, "remembers", lambda self, tail: True)
+
+
+@mutant("A leader replies without hearing from a majority.", CHECKS, OPTIONS, WHY, SCENARIO)
+def a_leader_replies_alone(patches: Patches) -> None:
+    patches.replace(Leader, "_reached", lambda self, own, numbers: own)
+
+
+@mutant("A transaction is acknowledged before a majority has synced it.", CHECKS, OPTIONS, WHY, SCENARIO)
+def a_commit_is_not_synced(patches: Patches) -> None:
+    def hold(self: Any, reply: Any, synced: bool, origin: int) -> None:
+        genuine(self, reply, False, origin)
+
+    genuine = patches.replace(Leader, "hold", hold)
+
+
+@mutant("A leader stores the records of an entry that is not decided.", CHECKS, OPTIONS, WHY, SCENARIO)
+def undecided_entries_are_applied(patches: Patches) -> None:
+    def checkpoint(self: Any) -> None:
+        self._store.apply(self.tail, self.tail.last.step)
+        genuine(self)
+
+    genuine = patches.replace(Leader, "checkpoint", checkpoint)
+
+
+@mutant("Entries are dropped although only the leader has applied them.", CHECKS, OPTIONS, WHY, SCENARIO)
+def the_floor_rises_too_early(patches: Patches) -> None:
+    def raise_floor(self: Any, limit: int) -> None:
+        self._store.raise_floor(self.tail, self.tail.ballot_at(self.tail.stable))
+
+    patches.replace(Leader, "raise_floor", raise_floor)
+
+
+@mutant("A leader relies on its own storage, although it has missed writes.", CHECKS, OPTIONS, WHY, SCENARIO)
+def an_incomplete_leader_trusts_its_storage(patches: Patches) -> None:
+    patches.replace(Loads, "is_complete", lambda self, key, scheme: True)
+
+
+@mutant("A plan's new replicas do not get what the former group writes meanwhile.", CHECKS, OPTIONS, WHY, SCENARIO)
+def a_group_copies_nothing_to_its_successors(patches: Patches) -> None:
+    async def copy(self: Any, key: bytes, body: bytes) -> bool:
+        return True
+
+    patches.replace(Copier, "_copy", copy)
+
+
+@mutant(
+    "A group serves the keys that a plan gives it before their former group has drained.",
+    CHECKS,
+    OPTIONS,
+    WHY,
+    SCENARIO,
+)
+def a_group_does_not_wait_for_its_predecessor(patches: Patches) -> None:
+    patches.replace(Groups, "_has_inherited", lambda self, placement: True)
+
+
+@mutant("A write whose term has ended runs again, although its entry was decided.", CHECKS, OPTIONS, WHY, SCENARIO)
+def an_orphan_always_runs_again(patches: Patches) -> None:
+    patches.replace(Tail, "fate_of", lambda self, ballot: Fate.LOST)
+
+
+@mutant("A repeated commit does not find the reply to its first attempt.", CHECKS, OPTIONS, WHY, SCENARIO)
+def a_repeated_commit_runs_again(patches: Patches) -> None:
+    def earlier(self: Any, delivery: Any) -> None:
+        genuine(self, delivery)
+
+    genuine = patches.replace(RegisterValue, "earlier", earlier)
+
+
+@mutant("A record from before the group is shown without being decided again.", CHECKS, OPTIONS, WHY, SCENARIO)
+def old_proposals_are_taken_as_decided(patches: Patches) -> None:
+    for module in (executor, key_writes):
+        patches.replace(module, "is_group_ballot", lambda ballot: True)
+
+
+@mutant("Listings and backups read storage without waiting for the tails.", CHECKS, OPTIONS, WHY, SCENARIO)
+def readers_ignore_the_tails(patches: Patches) -> None:
+    patches.replace(TailStore, "_wait", lambda self, tails, then: then(True))
+
+
+@mutant(
+    "A commit in one round does not check the keys that it has only read.", CHECKS, replace(OPTIONS, faults=()), WHY
+)
+def one_round_commits_ignore_their_reads(patches: Patches) -> None:
+    patches.replace(commits, "_refusal", lambda puts, writes, locked: None)

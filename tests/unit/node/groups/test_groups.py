@@ -1,0 +1,334 @@
+"""Scenarios for each invariant of replica groups. Each holds, and fails with the bug that breaks its invariant."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from hiredis import ReplyError
+
+from quorate.base.failure import Failure
+from quorate.compat.per_key.messages import RegisterAccept
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.dynamo.ring.transition import Stage
+from quorate.node.groups.messages import Accept, Accepted, LoadAsk, Prepare
+from quorate.node.store import MembershipChange
+from tests.planted_bugs import caught
+from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
+
+GROUP = (1, 2, 3)
+
+
+class GroupCluster(TransactionCluster):
+    """Node 1 leads, and every node has compared its storage with the others."""
+
+    def __init__(self, size=3, **more):
+        self.drops: Callable[..., bool] = lambda sender, target, message: False
+        super().__init__(size, anti_entropy=True, **more)
+        self.world.run(3_000)
+        assert self.client(1).call("MSET", "b:x", 0, "c:y", 0) == b"OK"
+        self.world.run(3_000)
+        self.sent.clear()
+
+    def transmit(self, sender, target, message):
+        if not self.drops(sender, target, message):
+            super().transmit(sender, target, message)
+
+    def count(self, kind):
+        return sum(isinstance(message, kind) for _, _, message in self.sent)
+
+    def leaders(self):
+        groups = {number: self.nodes[number].groups.groups.get(GROUP) for number in self.running()}
+        return [number for number, group in groups.items() if group is not None and group.leader is not None]
+
+    def values_at(self, node):
+        return self.client(node).call("MGET", "b:x", "c:y")
+
+    def raise_level(self):
+        assert not isinstance(self.call(self.nodes[1].raise_feature_level), Failure)
+
+
+def test_a_transaction_takes_one_round():
+    cluster = GroupCluster()
+    assert cluster.client(1).multi(TRANSFER) == [-3, 3]
+    assert (cluster.count(Accept), cluster.count(Accepted), len(cluster.sent)) == (1, 1, 2)
+
+
+def test_an_idle_group_sends_nothing_and_keeps_no_entries():
+    cluster = GroupCluster()
+    cluster.world.run(2_000)
+    assert not cluster.count(Accept)
+    assert not any(node.storage.tails.busy for node in cluster.nodes.values())
+
+
+def test_a_follower_relays_to_the_leader_and_does_not_compete():
+    cluster = GroupCluster()
+    assert [cluster.client(node).call("INCR", "b:x") for node in (2, 3, 1, 3)] == [1, 2, 3, 4]
+    assert cluster.leaders() == [1] and not cluster.count(Prepare) and not cluster.count(LoadAsk)
+
+
+def test_a_cut_link_to_the_leader_causes_no_takeover():
+    cluster = GroupCluster()
+    cluster.cut(1, 2)
+    assert [cluster.client(node).call("INCR", "b:x") for node in (2, 1, 2, 1)] == [1, 2, 3, 4]
+    assert cluster.leaders() == [1] and not cluster.count(Prepare)
+
+
+@pytest.mark.parametrize("after_ms", range(9))
+@pytest.mark.parametrize("commands", [TRANSFER, [("INCRBY", "c:y", 3)]], ids=["two keys", "one key"])
+def test_the_death_of_the_leader_causes_no_error(after_ms, commands):
+    cluster = GroupCluster()
+    client, began_ms = cluster.client(2), cluster.world.now_ms
+    client.send_multi(commands)
+    cluster.world.run(after_ms)
+    cluster.kill(1)
+    assert client.reply()[-1] == 3
+    assert cluster.world.now_ms - began_ms < 100
+    assert cluster.client(3).call("GET", "c:y") == b"3"
+
+
+def test_a_paused_leader_is_replaced_within_the_time_limit():
+    cluster = GroupCluster()
+    cluster.muted.add(1)
+    assert cluster.client(2).multi(TRANSFER) == [-3, 3]
+
+
+def test_the_first_voter_takes_the_lead_back():
+    cluster = GroupCluster()
+    cluster.kill(1)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+    cluster.come_back(1)
+    for expected in range(2, 30):
+        assert cluster.client(1).call("INCR", "b:x") == expected
+        cluster.world.run(500)
+    assert cluster.leaders() == [1]
+
+
+def test_status_names_the_leaders():
+    report = GroupCluster().nodes[1].report()
+    assert report["groups"] == {"leading": ["n1 n2 n3"], "tail_bytes": 0}
+    assert report["counters"]["group_takeovers"] == 1
+
+
+def a_deposed_leader_decides_nothing():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: 1 in (sender, target)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+    cluster.drops = lambda sender, target, message: target == 1 and not isinstance(message, Accepted)
+    reply = cluster.client(1).call("INCR", "b:x")
+    assert reply == 2 or isinstance(reply, ReplyError)
+
+
+def a_takeover_finds_the_latest_tail():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
+    assert cluster.client(1).call("INCR", "b:x") == 1
+    cluster.kill(1)
+    assert cluster.client(3).call("INCR", "b:x") == 2
+
+
+def a_wiped_voter_hides_no_entry():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: (sender, target) == (1, 3) and isinstance(message, Accept)
+    assert cluster.client(1).call("INCR", "b:x") == 1
+    cluster.drops = lambda sender, target, message: 1 in (sender, target) and hasattr(message, "voters")
+    cluster.nodes[1].groups.groups[GROUP].step_down()  # Before it has applied the entry.
+    cluster.wipe(2)
+    cluster.come_back(2)
+    cluster.world.run(10_000)
+    reply = cluster.client(3).call("INCR", "b:x")
+    assert reply == 2 or isinstance(reply, ReplyError)
+    cluster.drops = lambda sender, target, message: False
+    cluster.world.run(2_000)
+    assert int(cluster.client(3).call("GET", "b:x")) >= 1
+    assert not cluster.nodes[2].storage.tails.forgot
+
+
+def an_isolated_leader_shows_nothing_stale():
+    cluster = GroupCluster()
+    client = cluster.client(1)
+    cluster.drops = lambda sender, target, message: 1 in (sender, target)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+    assert isinstance(client.call("SET", "b:x", 7, "NX"), ReplyError)
+    assert isinstance(client.multi(TRANSFER), ReplyError)
+
+
+def a_transaction_is_synced_before_its_reply():
+    cluster = GroupCluster()
+    assert cluster.client(1).multi(TRANSFER) == [-3, 3]
+    tails = [node.storage.tails.of(GROUP) for node in cluster.nodes.values()]
+    assert sum(tail.synced == tails[0].last for tail in tails) >= 2
+
+
+def an_undecided_write_stays_out_of_storage():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept)
+    cluster.client(1).send(["SET", "b:new", 1])
+    cluster.world.run(900)
+    assert cluster.bodies(b"new") == [None] * 3
+
+
+def an_entry_stays_until_a_majority_has_applied_it():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
+    assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept)
+    cluster.world.run(500)
+    assert cluster.nodes[1].storage.tails.of(GROUP).entries or sum(map(bool, cluster.bodies(b"new"))) >= 2
+
+
+def a_leader_that_has_missed_writes_reads_a_majority():
+    cluster = GroupCluster()
+    cluster.kill(2)
+    assert cluster.client(1).call("INCR", "b:x") == 1
+    cluster.world.run(500)
+    cluster.kill(1)
+    cluster.come_back(2)
+    assert cluster.client(3).call("INCR", "b:x") == 2
+
+
+def _moving(cluster):
+    """Begin a join, and return a key that it moves."""
+    joiner = cluster.wait_to_join(4)
+    cluster.begin(1, MembershipChange("join", joiner.name))
+    cluster.run_until(lambda: cluster.stage(1) == Stage.READ_OLD)
+    cluster.world.run(20)
+    node = cluster.nodes[1]
+    keys = [b"k%d" % number for number in range(200)]
+    sides = {key: node.coordinator.place(node.view.bucket(b"b"), b"b", key)[1].sides for key in keys}
+    return next(key for key in keys if sides[key] and 1 not in sides[key][1])
+
+
+def a_write_during_a_plan_reaches_the_new_replicas():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
+    key = _moving(cluster)
+    assert cluster.client(1).call("SET", b"b:" + key, 1) == b"OK"
+    cluster.kill(1)
+    assert cluster.bodies(key)[3] is not None
+
+
+def a_new_group_waits_for_the_former_one():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
+    key = _moving(cluster)
+    cluster.drops = lambda sender, target, message: getattr(message, "voters", ()) == GROUP
+    cluster.run_until(lambda: cluster.stage(1) == Stage.READ_NEW, 60_000)
+    cluster.world.run(100)
+    assert isinstance(cluster.client(2).call("INCR", b"b:" + key), ReplyError)
+    assert cluster.ring_now().transition is not None
+    cluster.drops = lambda sender, target, message: False
+    cluster.run_until(cluster.steady, 60_000)
+    assert cluster.client(2).call("INCR", b"b:" + key) == 1
+
+
+def a_write_in_flight_survives_a_change_of_leader():
+    cluster = GroupCluster()
+    client = cluster.client(1)
+    cluster.drops = lambda sender, target, message: isinstance(message, Accepted)
+    client.send(["INCR", "b:x"])
+    cluster.world.run(30)
+    cluster.drops = lambda sender, target, message: False
+    cluster.nodes[2].groups.groups[GROUP].take_over()
+    assert client.reply() == 1
+    assert cluster.client(3).call("GET", "b:x") == b"1"
+
+
+def a_repeated_commit_runs_once():
+    cluster = GroupCluster()
+    client = cluster.client(2)
+    cluster.drops = lambda sender, target, message: sender == 1 and isinstance(message, ForwardReply)
+    client.send_multi(TRANSFER)
+    cluster.world.run(20)
+    cluster.kill(1)
+    assert client.reply() == [-3, 3]
+    assert cluster.values_at(3) == [b"-3", b"3"]
+
+
+def a_proposal_from_before_the_upgrade_is_decided_before_it_shows():
+    cluster = GroupCluster(level=9)
+    cluster.drops = lambda sender, target, message: (
+        isinstance(message, RegisterAccept) or type(message).__name__ == "TreeRoots"
+    )
+    first = cluster.preference_list(b"x")[0][0]
+    assert isinstance(cluster.client(first).call("SET", "b:x", 5), ReplyError)
+    cluster.raise_level()
+    cluster.nodes[first].groups.take_over(cluster.nodes[first].coordinator.place(cluster.bucket_view(), b"b", b"x")[1])
+    cluster.world.run(20)
+    assert cluster.client(first).call("SET", "b:x", 6, "NX", "GET") == b"5"
+    cluster.kill(first)
+    assert cluster.client(first % 3 + 1).call("GET", "b:x") == b"5"
+
+
+def a_listing_has_every_acknowledged_write():
+    cluster = GroupCluster()
+    assert cluster.client(1).call("MSET", "b:new", 1, "b:newer", 2) == b"OK"
+    assert sorted(cluster.client(3).call("KEYS", "b:new*")) == [b"b:new", b"b:newer"]
+
+
+SCENARIOS = [
+    a_deposed_leader_decides_nothing,
+    a_takeover_finds_the_latest_tail,
+    a_wiped_voter_hides_no_entry,
+    an_isolated_leader_shows_nothing_stale,
+    a_transaction_is_synced_before_its_reply,
+    an_undecided_write_stays_out_of_storage,
+    an_entry_stays_until_a_majority_has_applied_it,
+    a_leader_that_has_missed_writes_reads_a_majority,
+    a_write_during_a_plan_reaches_the_new_replicas,
+    a_new_group_waits_for_the_former_one,
+    a_write_in_flight_survives_a_change_of_leader,
+    a_repeated_commit_runs_once,
+    a_proposal_from_before_the_upgrade_is_decided_before_it_shows,
+    a_listing_has_every_acknowledged_write,
+]
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_the_invariant_holds(scenario):
+    scenario()
+
+
+@pytest.mark.sources
+def test_each_scenario_notices_its_bug():
+    with caught("a-voter-follows-a-deposed-leader"):
+        a_deposed_leader_decides_nothing()
+    with caught("a-takeover-ignores-other-tails"):
+        a_takeover_finds_the_latest_tail()
+    with caught("a-forgetful-voter-counts-in-a-takeover"):
+        a_wiped_voter_hides_no_entry()
+    with caught("a-leader-replies-alone"):
+        an_isolated_leader_shows_nothing_stale()
+    with caught("a-commit-is-not-synced"):
+        a_transaction_is_synced_before_its_reply()
+    with caught("undecided-entries-are-applied"):
+        an_undecided_write_stays_out_of_storage()
+    with caught("the-floor-rises-too-early"):
+        an_entry_stays_until_a_majority_has_applied_it()
+    with caught("an-incomplete-leader-trusts-its-storage"):
+        a_leader_that_has_missed_writes_reads_a_majority()
+    with caught("a-group-copies-nothing-to-its-successors"):
+        a_write_during_a_plan_reaches_the_new_replicas()
+    with caught("a-group-does-not-wait-for-its-predecessor"):
+        a_new_group_waits_for_the_former_one()
+    with caught("an-orphan-always-runs-again"):
+        a_write_in_flight_survives_a_change_of_leader()
+    with caught("a-repeated-commit-runs-again"):
+        a_repeated_commit_runs_once()
+    with caught("old-proposals-are-taken-as-decided"):
+        a_proposal_from_before_the_upgrade_is_decided_before_it_shows()
+    with caught("readers-ignore-the-tails"):
+        a_listing_has_every_acknowledged_write()
+
+
+@pytest.mark.parametrize("after_ms", range(12))
+def test_writes_in_flight_survive_the_upgrade(after_ms):
+    cluster = GroupCluster(level=9)
+    cluster.nodes[1].raise_feature_level(lambda reply: None)
+    cluster.world.run(after_ms)
+    clients = [cluster.client(node) for node in GROUP]
+    for client in clients:
+        client.send(["INCR", "b:x"])
+    assert sorted(client.reply() for client in clients) == [1, 2, 3]
+    cluster.world.run(100)
+    assert cluster.nodes[2].level() == 10 and cluster.values_at(2) == [b"3", b"0"]
