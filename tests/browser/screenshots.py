@@ -47,7 +47,7 @@ def fill(client: Any) -> None:
     profile = {"id": 7, "name": "Bob", "admin": False, "tags": ["beta", "eu"], "address": {"city": "Oslo", "floor": 3}}
     client.set("users:bob", json.dumps(profile))
     for number in range(12):
-        client.xadd("jobs:events", {"kind": "order", "body": json.dumps({"order": number})})
+        client.xadd("jobs:events", {"kind": "order", "total": 10 + 7 * number})
     for group, count in (("billing", 12), ("mail", 4)):
         client.xgroup_create("jobs:events", group, "0")
         client.xreadgroup(group, "worker-1", {"jobs:events": ">"}, count=count)

@@ -314,12 +314,24 @@ def test_every_bucket_is_listed_with_its_kind_and_size(page: Page, client: Any) 
 
     client.mset({"plain:a": "x" * 2_048, "plain:b": "x"})
     page.open("buckets")
-    page.until(lambda: row("plain"), "a bucket without properties is listed")
+    page.until(lambda: page.text("bucket-defaults"), "all buckets are counted")
     assert row("plain")[:2] == ["siblings", "2"] and row("plain")[2].endswith("KiB")
     assert row("ordered")[0] == "no conflicts"
     page.open("data/plain")
     page.click("key-new")
     page.until(lambda: len(page.all("#new-type option:disabled")) == 2, "lists and streams are not offered")
+
+
+def test_a_change_is_described_in_words_and_aborted_only_while_it_can_be(page: Page) -> None:
+    draw = """const [stage, done] = arguments;
+        import("./membership.js").then(({ drawTransfer }) => {
+          drawTransfer({ plan: "1f", stage, joining: ["n4"] });
+          done([document.getElementById("transfer").textContent, Boolean(document.getElementById("abort"))]);
+        })"""
+    page.open("cluster")
+    for stage, may_abort in (("connect", True), ("read old", True), ("read new", False)):
+        text, has_button = page.driver.execute_async_script(draw, stage)
+        assert text.startswith("n4 joins. ") and "undefined" not in text and has_button == may_abort
 
 
 def write_item(page: Page, *buttons: str) -> None:

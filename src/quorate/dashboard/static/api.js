@@ -3,6 +3,8 @@
 import { escaped } from "./names.js";
 
 const TIMEOUT_MS = 15000;
+const RETRIES_MAX = 3;
+const RETRY_MS = 400;
 
 /** What the node refused or could not do: `status` (0: no answer) and the words of its problem document. */
 export class Problem extends Error {
@@ -41,7 +43,16 @@ function problemOf(response, bytes) {
 
 const json = (answer) => (answer.bytes.length ? JSON.parse(new TextDecoder().decode(answer.bytes)) : null);
 
-export const get = async (path) => json(await ask(path));
+/** A read that an overloaded node refuses is repeated a few times. */
+export async function get(path, retries = RETRIES_MAX) {
+  try {
+    return json(await ask(path));
+  } catch (error) {
+    if (!retries || !error.document?.type?.endsWith(":overloaded")) throw error;
+    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+    return get(path, retries - 1);
+  }
+}
 
 export async function send(method, path, document) {
   const headers = { "Content-Type": "application/json" };

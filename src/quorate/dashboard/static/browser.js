@@ -9,7 +9,7 @@ import { openTable } from "./tables.js";
 const PAGE_KEYS = 50;
 const EXAMINED_MAX = 1000; // By one request. The number grows while a pattern leaves pages short.
 const REQUESTS_MAX = 40; // For one page: the node may answer with empty ones.
-const BUCKET_PAGES = 5; // Loaded without a click.
+const BUCKET_PAGES = 50; // Loaded without a click.
 const KEYS_MAX = 2000;
 let buckets = [];
 let bucketsCursor = "";
@@ -57,10 +57,12 @@ async function loadBuckets(cursor = "", pagesLeft = BUCKET_PAGES) {
     buckets = [...(cursor ? buckets.filter((old) => !page.buckets.some((one) => same(one.bucket, old.bucket))) : []), ...page.buckets.filter((one) => !isTable(one.bucket) && one.bucket !== TABLES_BUCKET)];
     buckets.sort((one, other) => shown(one.bucket).localeCompare(shown(other.bucket), "en", { numeric: true }));
     bucketsCursor = page.cursor ?? "";
-    say(byId("data-note"), buckets.length ? `Counts are estimates${page.incomplete ? ", and some replicas did not answer" : ""}.` : "There are no keys yet.");
+    byId("data-more-buckets").hidden = !bucketsCursor || pagesLeft > 1;
+    say(byId("data-note"), bucketsCursor && pagesLeft > 1 ? "Counting …" : buckets.length ? `Counts are estimates${page.incomplete ? ", and some replicas did not answer" : ""}.` : "There are no keys yet.");
     if (!cursor && page.buckets.some((one) => isTable(one.bucket))) await loadTables();
   } catch (error) {
     say(byId("data-note"), error.message, true);
+    byId("data-more-buckets").hidden = !bucketsCursor;
     return;
   }
   if (bucket === undefined && (buckets.length || tables.length)) {
@@ -93,7 +95,6 @@ function drawBuckets() {
   show(byId("data-tables"), tables.map((name) => pick(name, name.slice(TABLE_PREFIX.length))));
   byId("data-tables-part").hidden = !tables.length;
   byId("data-more-tables").hidden = !lastTable;
-  byId("data-more-buckets").hidden = !bucketsCursor;
 }
 
 function searchAll(text) {
@@ -144,7 +145,7 @@ function drawKeys() {
   byId("keys-title").textContent = bucket === undefined ? "Keys" : bucket === ALL ? "All buckets" : shown(bucket);
   byId("keys-everywhere").hidden = bucket === ALL || !search.text || entries.length > 0 || cursor !== null;
   table(byId("keys"), [bucket === ALL ? "Redis name" : "key", "type", "size", "expires in"], entries.map(row), running ? "Searching …" : cursor === null ? "No keys found." : "No keys found so far.");
-  byId("keys-more").hidden = cursor === null;
+  byId("keys-more").hidden = cursor === null || Boolean(running);
   say(byId("keys-note"), error || (running ? "" : `${counted(entries.length, "key")}${cursor === null ? "" : " so far"}`), Boolean(error));
 }
 

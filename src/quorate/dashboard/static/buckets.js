@@ -29,12 +29,13 @@ export function setUpBuckets() {
 export async function drawBuckets() {
   const found = new Map();
   let page = {};
+  if (!byId("bucket-list").rows.length) table(byId("bucket-list"), [], [], "Counting …");
   for (let count = 0; count < PAGES_MAX && (!count || page.cursor); count += 1) {
     page = await get(`/v1/buckets${page.cursor ? `?cursor=${page.cursor}` : ""}`);
     for (const one of page.buckets) found.set(escaped(one.bucket), one);
+    const buckets = [...found.values()].filter(({ bucket }) => bucket !== TABLES_BUCKET).sort((one, other) => shown(one.bucket).localeCompare(shown(other.bucket), "en"));
+    table(byId("bucket-list"), ["bucket", "kind", "keys", "size", "n / r / w", "TTL", "writes", ""], buckets.map(row), page.cursor ? "Counting …" : "There are no buckets yet. A bucket exists as soon as you write to it.");
   }
-  const buckets = [...found.values()].filter(({ bucket }) => bucket !== TABLES_BUCKET).sort((one, other) => shown(one.bucket).localeCompare(shown(other.bucket), "en"));
-  table(byId("bucket-list"), ["bucket", "kind", "keys", "size", "n / r / w", "TTL", "writes", ""], buckets.map(row), "There are no buckets yet. A bucket exists as soon as you write to it.");
   const defaults = Object.entries(settings(page.defaults)).map(([name, value]) => `${name}=${value}`).join(", ");
   byId("bucket-defaults").textContent = `${page.cursor ? "More buckets exist: `quorate bucket list` shows all. " : ""}Sizes are estimates for one copy${page.incomplete ? ", and some replicas did not answer" : ""}. New buckets have ${defaults}.`;
 }
