@@ -26,7 +26,7 @@ from quorate.node.crdt.changes import ALWAYS
 from quorate.node.indexes.declarations import Index, IndexChange
 from quorate.node.indexes.feed_protocol import FeedList, FeedRequest
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexesDocument
-from quorate.node.notifications.protocol import Notifications
+from quorate.node.notifications.protocol import Notifications as Notifications  # noqa: PLC0414
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.reports.bucket_sizes import CountRequest, SizesPage, SizesRequest

@@ -31,7 +31,6 @@ from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.crdt.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
 from quorate.node.crdt.elements import EXPIRY, value_elements
 from quorate.node.expiry.key_epochs import lives
-from quorate.node.notifications.protocol import Notifications
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import is_paged, joined, roots_of
 from quorate.node.pages.long_edits import built_in_steps
@@ -39,7 +38,15 @@ from quorate.node.pages.long_writes import precomputing
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.requests import PutRequest
-from quorate.node.store import ExpiryRequest, ExpiryResult, HistoryBounds, KeysPage, KeysRequest, KeyStore
+from quorate.node.store import (
+    ExpiryRequest,
+    ExpiryResult,
+    HistoryBounds,
+    KeysPage,
+    KeysRequest,
+    KeyStore,
+    Notifications,
+)
 from quorate.node.transactions.protocol import Transactions
 from quorate.node.versions.contexts import context_of
 from quorate.node.versions.results import got, record_of
