@@ -28,8 +28,6 @@ DROPPED_KEYS_MIN: Final = 1_000
 """A flush deletes a bucket as a whole when it has found this many keys in it."""
 _COUNTED_BUCKETS_MAX: Final = 10_000
 _JOINED_PAGES_MAX: Final = 20
-_DELETE_ATTEMPTS_MAX: Final = 100
-_DELETE_RETRY_MS: Final = 50
 _NAME_BYTES: Final = 8
 """The bytes that each name adds to a reply, beyond its own length."""
 
@@ -151,19 +149,6 @@ def _is_writable(session: Session, bucket: bytes) -> bool:
     return session.account.writes(bucket) and session.store.bucket_properties(bucket).read_only is not True
 
 
-async def _delete(session: Session, key: tuple[bytes, bytes]) -> None:
-    """Delete a key, and retry during overload, which a long flush can cause itself."""
-    for attempts_left in reversed(range(_DELETE_ATTEMPTS_MAX)):
-        try:
-            await session.put(PutRequest(*key, delete=True))
-        except Failed as error:
-            if error.failure.kind != "overloaded" or not attempts_left or not session.connected:
-                raise
-            await session.pause(max(error.failure.retry_after_ms, _DELETE_RETRY_MS))
-        else:
-            return
-
-
 async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None, named: Iterable[bytes] = ()) -> Flushed:
     """Delete all keys of a database, or of all databases, that the user may write. Read-only buckets are spared.
 
@@ -196,7 +181,7 @@ async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None, n
             seen = Counter(dict(seen.most_common(_COUNTED_BUCKETS_MAX // 2)))
         if not deleted and not dropped:
             session.progress = ""  # If a delete fails, `for_each` then reports how many succeeded.
-        await for_each(session, keys, lambda key: _delete(session, key))
+        await for_each(session, keys, lambda key: generic.delete_patiently(session, PutRequest(*key, delete=True)))
         deleted += len(keys)
         session.progress = f"at least {deleted} keys deleted, then"
     return Flushed(deleted, dropped)

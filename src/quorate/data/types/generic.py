@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -28,6 +29,9 @@ from quorate.node.pages.adoption import Builder
 from quorate.node.pages.layout import roots_of
 from quorate.node.requests import PutRequest
 from quorate.node.users.users import EVERYTHING
+
+_DELETE_ATTEMPTS_MAX: Final = 100
+_DELETE_RETRY_MS: Final = 50
 
 
 async def type_of(session: Session, key: Key) -> str:
@@ -55,12 +59,24 @@ async def delete(session: Session, keys: Sequence[Key]) -> int:
         keys = list(distinct)
         if len(keys) > ISOLATED_KEYS_MAX:  # They are too many for a transaction, or to prepare in one step.
             require_writable(session.store, keys)
-            return sum(await for_each(session, keys, partial(_delete_alone, session)))
+            return sum(
+                await for_each(session, keys, lambda key: delete_patiently(session, PutRequest(*key, changes=DELETE)))
+            )
     return await many_keys.write_all(session, [PutRequest(*key, changes=DELETE) for key in dict.fromkeys(keys)])
 
 
-async def _delete_alone(session: Session, key: Key) -> bool:
-    return (await session.put(PutRequest(*key, changes=DELETE))).outcomes == (1,)
+async def delete_patiently(session: Session, request: PutRequest) -> bool:
+    """Send one of very many deletes, and retry during the overload that they can cause. For a request with the
+    changes `DELETE`, returns whether the key existed."""
+    attempts_left = _DELETE_ATTEMPTS_MAX
+    while True:
+        try:
+            return (await session.put(request)).outcomes == (1,)
+        except Failed as error:
+            attempts_left -= 1
+            if error.failure.kind != "overloaded" or not attempts_left or not session.connected:
+                raise
+            await session.pause(max(error.failure.retry_after_ms, _DELETE_RETRY_MS))
 
 
 async def copy(session: Session, source: Key, target: Key, overwrite: bool) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base import limits
+from quorate.base.failure import Failure
 from quorate.data.types import generic
 from tests.unit.isolated_sessions import Clients
 from tests.unit.resp_session import Session, command
@@ -49,6 +50,16 @@ def test_a_long_queue_does_not_time_out_while_it_moves():
         session.store.release()
     session.scheduler.run()
     assert [isinstance(reply, Exception) for reply in session.replies()] == [False] * count
+
+
+def test_a_delete_of_very_many_keys_outlasts_overload(monkeypatch):
+    monkeypatch.setattr(generic, "ISOLATED_KEYS_MAX", 2)
+    clients, refusals = Clients(), [Failure("overloaded", "too many requests", [], 10)] * 5
+    client, node, put = clients.client(), clients.cluster.nodes[1], clients.cluster.nodes[1].put
+    client.call("MSET", "a", 1, "b", 2)
+    monkeypatch.setattr(node, "put", lambda request, reply: reply(refusals.pop()) if refusals else put(request, reply))
+    client.send(("DEL", "a", "b", "c"))
+    assert client.replies(500) == [2] and not refusals
 
 
 @pytest.mark.extended

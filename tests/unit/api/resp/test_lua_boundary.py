@@ -194,3 +194,10 @@ def test_a_long_conversion_is_interrupted(convert, monkeypatch):
     monkeypatch.setattr(sandbox, "thread_time", lambda: next(ticks) * 0.001)
     given = NOTHING._replace(arguments=[b"[%b]" % b",".join([b"[1]"] * 100_000)])
     assert state.run(script, given, reply)[:2] == (False, state.LATE)
+
+
+def test_a_table_that_contains_itself_ends_in_an_error_as_in_redis():
+    reply = Clients().client().call("EVAL", "local t = {} t[1] = t return t", 0)
+    while isinstance(reply, list):
+        (reply,) = reply
+    assert reply == "ERR reached lua stack limit"

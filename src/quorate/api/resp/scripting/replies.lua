@@ -1,7 +1,7 @@
 -- Converts replies of commands to Lua values, and the value that a script returns to a reply.
 
 local find, sub, gsub, format = string.find, string.sub, string.gsub, string.format
-local type, next, rawget, tonumber, error, huge = type, next, rawget, tonumber, error, math.huge
+local type, next, rawget, tonumber, huge = type, next, rawget, tonumber, math.huge
 
 local DEPTH_MAX = 100
 local INFINITE = { inf = huge, ["-inf"] = -huge }
@@ -84,9 +84,8 @@ local function encode(value, parts, resp3, booleans, depth)
   elseif kind ~= "table" then
     parts[place] = resp3 and "_\r\n" or "$-1\r\n"
   else
-    parts[place] = single(value, resp3) or ""
+    parts[place] = single(value, resp3) or depth > DEPTH_MAX and "-ERR reached lua stack limit\r\n" or ""
     if parts[place] ~= "" then return end
-    if depth > DEPTH_MAX then error({ err = "ERR reached lua stack limit" }, 0) end
     local map, count = field(value, "map", "table"), 0
     local members = map or field(value, "set", "table")
     if members then
