@@ -30,8 +30,8 @@ def test_a_pipeline_is_a_transaction(shared_cluster: Cluster, protocol: int) -> 
         assert pipeline.execute() == [reply for key in keys for reply in (True, True, key.encode())]
         ttl = client.ttl(keys[-1])
         assert 99 - (monotonic() - began_s) <= ttl <= 100
-        with pytest.raises(ResponseError, match="'FCALL' is not supported"):
-            client.pipeline().set(keys[0], "new").execute_command("FCALL", keys[0]).execute()
+        with pytest.raises(ResponseError, match="'SWAPDB' is not supported"):
+            client.pipeline().set(keys[0], "new").execute_command("SWAPDB", keys[0]).execute()
         assert client.get(keys[0]) == keys[0].encode()
         with (
             pytest.raises(ResponseError, match="WATCH needs a conflicts=none bucket"),

@@ -44,7 +44,7 @@ def test_redis_cli(shared_cluster: Cluster, protocol: int) -> None:
     assert output_of(*cli, "KV.GET", key).splitlines()[1] == "value"
     assert output_of(*cli, "DEL", key) == "1\n"
     assert output_of(*cli, "GET", key) == "\n"
-    assert "'FCALL' is not supported" in output_of(*cli, "FCALL", key)
+    assert "'SWAPDB' is not supported" in output_of(*cli, "SWAPDB", key)
 
 
 def test_redis_cli_finds_the_cluster_complete(shared_cluster: Cluster) -> None:

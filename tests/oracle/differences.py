@@ -47,7 +47,7 @@ DIFFERENCES = [
         conditional=True,
     ),
     Difference("TTLs of hash fields", "HEXPIRE key 1 FIELDS 1 value", conditional=True),
-    Difference("modules, `MONITOR`"),
+    Difference("modules, `MONITOR`", "MONITOR"),
     Difference("the payload of `DUMP`, and the replies of `OBJECT`"),
     Difference("`WAIT`, `WAITAOF`"),
     Difference("`INCR` returns each number once"),

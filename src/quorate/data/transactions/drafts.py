@@ -28,7 +28,7 @@ from quorate.node.pages.layout import ELEMENT_BYTES, size_of
 from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
 from quorate.node.pages.page_set import PageSet
 from quorate.node.requests import PutRequest
-from quorate.node.versions.results import got
+from quorate.node.versions.results import got, record_of
 
 _READ_PER_STEP: Final = 2_048
 
@@ -53,6 +53,12 @@ class Draft(msgspec.Struct, frozen=True):
 
     def whole(self) -> Record | None:
         return self.record if self.element_list is None or self.record is None else self.element_list.whole(self.record)
+
+
+def draft_of(found: GetResult, now_ms: int) -> Draft:
+    """Return a key's first draft. The key may have expired since it was read."""
+    record = record_of(found)
+    return Draft(record, replaced=record is None or not lives(record, now_ms))
 
 
 def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:

@@ -20,7 +20,7 @@ from quorate.base.limits import CHANGES_PER_STEP_MAX, PAGE_FANOUT
 from quorate.base.steps import Divided, finished
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.transactions.drafts import Draft, put_of, recorded
+from quorate.data.transactions.drafts import Draft, draft_of, put_of, recorded
 from quorate.data.transactions.element_list import ELEMENTS_MIN, ElementList, edited_names, fits_unpaged
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -30,7 +30,6 @@ from quorate.dynamo.versions.record import Actor, Context, Element, Record
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.crdt.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
 from quorate.node.crdt.elements import EXPIRY, value_elements
-from quorate.node.expiry.key_epochs import lives
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import is_paged, joined, roots_of
 from quorate.node.pages.long_edits import built_in_steps
@@ -49,7 +48,7 @@ from quorate.node.store import (
 )
 from quorate.node.transactions.protocol import Transactions
 from quorate.node.versions.contexts import context_of
-from quorate.node.versions.results import got, record_of
+from quorate.node.versions.results import got
 from quorate.node.versions.write_rules import Rules
 
 Lister = Callable[[], Awaitable[list[bytes]]]
@@ -320,9 +319,7 @@ class Workspace:
             if key not in self.reads:
                 self.missing_keys[key] = None
                 return Failure("caller", "the key was not read")
-            record = record_of(self.reads[key])
-            # The key may have expired since it was read.
-            draft = self._drafts[key] = Draft(record, replaced=record is None or not lives(record, self._now_ms))
+            draft = self._drafts[key] = draft_of(self.reads[key], self._now_ms)
         try:
             return self._put(draft, request) if isinstance(request, PutRequest) else self._get(draft, request)
         except PagesMissing as missing:

@@ -182,11 +182,11 @@ def test_command_lists_refused_commands_with_the_reason() -> None:
     session = Session()
     table = table_of(session)
     assert {name.upper() for name in table} >= set(REASONS)
-    assert table[b"fcall"][3:6] == [1, 1, 1]
-    assert session.call("COMMAND", "INFO", "FCALL") == [table[b"fcall"]]
+    assert table[b"swapdb"][3:6] == [1, 1, 1]
+    assert session.call("COMMAND", "INFO", "SWAPDB") == [table[b"swapdb"]]
     session.call("HELLO", 3)
-    docs = session.call("COMMAND", "DOCS", "FCALL")[b"fcall"]
-    assert docs[b"summary"].startswith(b"Not supported: there are no functions; ")
+    docs = session.call("COMMAND", "DOCS", "SWAPDB")[b"swapdb"]
+    assert docs[b"summary"].startswith(b"Not supported: use COPY ")
     assert docs[b"group"] == b"unsupported"
 
 

@@ -51,7 +51,7 @@ def test_an_empty_batch() -> None:
     [
         (("GET",), "ERR wrong number of arguments for 'get' command"),
         (("NONSENSE", "k"), "ERR unknown command 'NONSENSE'"),
-        (("FCALL", "f", 0), "ERR 'FCALL' is not supported"),
+        (("SWAPDB", "f", 0), "ERR 'SWAPDB' is not supported"),
         (("SET", "k", b"x" * (limits.VALUE_BYTES_MAX_DEFAULT + 1)), "ERR a value has at most"),
     ],
 )
