@@ -106,6 +106,15 @@ def test_a_strict_put_needs_no_third_replica_while_the_others_catch_up() -> None
     assert call(cluster, "SET", f"b:{cluster.key}", "v", node=first) == b"OK"
 
 
+def test_a_strict_increment_that_waits_in_vain_is_not_done() -> None:
+    cluster = Returning(strict=True)
+    cluster.leave()
+    cluster.come_back_slowly(2_000)
+    assert str(call(cluster, "INCR", f"b:{cluster.key}")).startswith("UNAVAILABLE")
+    cluster.world.run(2_000)
+    assert call(cluster, "INCR", f"b:{cluster.key}") == 1
+
+
 def test_a_node_whose_links_return_is_not_ready_with_only_some_of_them() -> None:
     cluster = Returning()
     cluster.world.run(PATIENCE_MS)

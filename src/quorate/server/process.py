@@ -276,12 +276,13 @@ class NodeProcess:
         recorder = _record_activity(node, resp, http, backups)
         lag = LoopLag(loop)
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
+        # These block the event loop, so they run before peers can send requests.
+        settle_garbage_collector()
+        settle_allocator()
         await self._connect_peers(node, transport)
         connect, waiting = cast(Callable[[], asyncio.Protocol], resp.connect), min(BACKLOG, self._files // 4)
         client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
         web_server = await open_port("http", web, http, min(BACKLOG, self._files // 32), self._tls, node.count)
-        settle_garbage_collector()
-        settle_allocator()
         self._report_ready()
         await self._stopping.wait()
         await _close((client_server, web_server), resp, http, node)

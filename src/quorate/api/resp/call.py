@@ -17,6 +17,7 @@ from quorate.api.resp.pipeline import PendingReply
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import split_name
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.data import events, slices
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
@@ -101,8 +102,9 @@ def announce_put(pending: PendingReply, request: PutRequest, result: PutResult |
 def repeat_if_unprepared(
     pending: PendingReply, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
 ) -> None:
-    """Handle the failure of a write that has no session. Retry it if its collection is only being prepared."""
-    if failure.code is not Code.PREPARING:
+    """Handle the failure of a write that has no session. Retry it if its collection is being prepared, or replicas
+    are catching up."""
+    if failure.code is not Code.PREPARING and not failure.may_pass_within(REQUEST_TIMEOUT_DEFAULT_MS):
         reply(failure)
         return
     session = session_for(pending)

@@ -412,7 +412,8 @@ class ElementOperation(PendingWrite):
         self._get = None
         is_same_ring = self._node.view.version == get.version
         if isinstance(result, Failure):
-            if result.kind != "unavailable" or self._left_ms() <= 1:
+            # A strict write would end as "unknown" while replicas catch up. Refused now, it can be repeated.
+            if result.kind != "unavailable" or self._left_ms() <= 1 or (get.bucket.strict and result.retry_after_ms):
                 self._fail(result)
             elif self._all_replicas():
                 self._reads_all = False
