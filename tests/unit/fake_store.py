@@ -226,6 +226,9 @@ class FakeTransactions:
         assert [result.done for result in results] == [True] * len(request.writes)
         reply(CommitResult(True))
 
+    def in_one_group(self, keys: Any) -> bool:
+        return False
+
     def read_speculatively(self, key: Any) -> None:
         """A get follows."""
 

@@ -45,6 +45,8 @@ class Database:
         """For each key, when a transaction last had a conflict on it."""
         self.waiting: dict[tuple[Key, ...], list[Any]] = {}
         """For each list of keys, the transactions that wait for their locks and will run as one batch."""
+        self.waiting_for: dict[Key, Any] = {}
+        """For each of their keys, the latest small batch among those."""
         self.workspaces = 0
         """The number of workspaces created so far, which gives each a unique id."""
 

@@ -36,9 +36,7 @@ from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
-from quorate.node.consensus.completions import Deliveries
 from quorate.node.consensus.expiry import change_register_expiry
-from quorate.node.consensus.path import ConsensusPath
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import KeyQueues, WaitingRequest
 from quorate.node.crdt.path import MergingPath
@@ -53,7 +51,6 @@ from quorate.node.plain.replacing import PlainPut
 from quorate.node.requests import PutRequest
 from quorate.node.storage import NodeStorage
 from quorate.node.store import ExpiryRequest
-from quorate.node.transactions.lock_table import LockTable
 
 
 class Router(NodeContext):
@@ -77,13 +74,12 @@ class Router(NodeContext):
         self.lone_writes = LoneWrites(self)
         self._plain = PlainPath(self, self.live_buckets, self.lone_writes, self.leases.requeuer)
         self._merging = MergingPath(self, self.live_buckets, self.lone_writes, self.leases)
-        shared = LockTable(self), Deliveries(ports.number)
-        self._per_key = PerKeyPath(self, self.live_buckets, self.lone_writes, self.leases, *shared)
+        self._per_key = PerKeyPath(self, self.live_buckets, self.lone_writes, self.leases)
         self.group_path = GroupPath(self._per_key, self.lone_writes)
         self.coordinator = self._plain
 
     @property
-    def consensus(self) -> ConsensusPath:
+    def consensus(self) -> GroupPath | PerKeyPath:
         return self.group_path if self.view.level >= GROUPS_LEVEL else self._per_key
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:

@@ -51,7 +51,7 @@ from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, p
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.lock_table import LockTable
-from quorate.node.transactions.protocol import APPLY, RESERVE, is_ordinary, needs_sync
+from quorate.node.transactions.protocol import APPLY, is_ordinary, is_speculative, needs_sync
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of
 
@@ -69,16 +69,6 @@ def _surely_writes(request: PutRequest) -> bool:
     if not is_ordinary(request.step):
         return False
     return request.repeated or not (request.condition or request.changes or request.delete)
-
-
-def _is_speculative(one: WaitingRequest) -> bool:
-    request = one.request
-    return (
-        isinstance(request, PutRequest)
-        and request.step is not None
-        and request.step.action == RESERVE
-        and request.w == 1
-    )
 
 
 class RegisterOperation:
@@ -468,7 +458,7 @@ class RegisterOperation:
         continues_round = ballot == NO_BALLOT and not decided
         if ballot == NO_BALLOT:  # No prepare phase has run.
             if not value.changed:
-                if all(_is_speculative(one) for one in self._requests):
+                if all(is_speculative(one.request) for one in self._requests):
                     self._answer()
                 else:
                     self._ask(NO_BALLOT)

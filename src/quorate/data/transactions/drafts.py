@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.keyspace import key_hash
 from quorate.base.limits import CHANGES_MAX, CHANGES_PER_STEP_MAX, COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
 from quorate.data.keys import Key
@@ -50,6 +51,12 @@ class Draft(msgspec.Struct, frozen=True):
     """If set, this list holds the collection's elements, and `record` is only a partial record."""
     edits: int = 0
     """How many edits of `element_list` belong to this draft."""
+
+    def read(self, key: bytes, now_ms: int) -> GetResult:
+        found = got(self.record, key_hash(key), now_ms)
+        if self.element_list is not None and found.collection is not None:
+            return replace(found, collection=replace(found.collection, elements=self.element_list.as_tuple()))
+        return found
 
     def whole(self) -> Record | None:
         return self.record if self.element_list is None or self.record is None else self.element_list.whole(self.record)

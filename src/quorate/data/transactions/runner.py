@@ -1,7 +1,7 @@
 """Runs transactions optimistically: read the keys, run the body on copies, commit, and repeat after a lost race.
 
-Transactions of one node that wait for the same keys form a batch. They run one after the other in one workspace, so a
-key that many clients change takes one write for all of them.
+Transactions of one node that wait for the same keys form a batch. Within a replica group, one shared key is enough.
+They run one after the other in one workspace, so a key that many clients change takes one write for all of them.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ _FREE_RUNS_MAX: Final = 12
 _DECLARED_RACES_MAX: Final = 3
 """Until it has lost this many races, a large script locks only its declared keys, which usually guard the rest."""
 _GET_REPEATS_MAX: Final = 20
+_SHARED_KEYS_MAX: Final = limits.FAN_OUT_REQUESTS_MAX // 2
+"""A batch of transactions on different keys stays small enough to read speculatively."""
 _BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
 
@@ -65,7 +67,7 @@ async def atomically(
     if len(keys) > limits.ISOLATED_KEYS_MAX and session.spans(keys):
         raise CallerError(_TOO_MANY_KEYS)
     outcome: T | Failure | WatchedKeyChanged = await steps.Wait(
-        lambda reply: _Batch([_Transaction(session, body, reply)], keys, watched or {}).start()
+        lambda reply: _Batch([_Transaction(session, keys, body, reply)], watched or {}).start()
     )
     if isinstance(outcome, Failure):
         raise Failed(outcome)
@@ -103,6 +105,7 @@ _Ran = tuple[Workspace, list[Any], list[PutRequest]]
 
 class _Transaction(NamedTuple):
     session: Session
+    keys: dict[Key, None]
     body: Callable[[Any], Operation[Any]]
     reply: Callable[[Any], None]
 
@@ -110,14 +113,12 @@ class _Transaction(NamedTuple):
 class _Batch:
     """Transactions that commit together."""
 
-    def __init__(
-        self, transactions: list[_Transaction], keys: Iterable[Key], watched: Mapping[Key, Context], alone: bool = False
-    ) -> None:
+    def __init__(self, transactions: list[_Transaction], watched: Mapping[Key, Context], alone: bool = False) -> None:
         self._transactions = transactions
         self._watched = watched
         self._alone = alone or bool(watched)
         """True if no other transaction may join this batch."""
-        self._locked = tuple(dict.fromkeys([*keys, *watched]))
+        self._locked = tuple(dict.fromkeys([*[key for one in transactions for key in one.keys], *watched]))
         self._keys = list(self._locked)
         """The keys to read: the declared ones, and any others that a body has used."""
         self._was_shared = False
@@ -142,13 +143,33 @@ class _Batch:
             if waiting is not None and len(waiting) < limits.ISOLATED_TOGETHER_MAX:
                 waiting += self._transactions
                 return
+            if self._database.waiting_for and self._joins_another():
+                return
             self._database.waiting[self._locked] = self._transactions
         self._database.locks.acquire(self._locked, lambda _: steps.run(self._run(), self._finish))
+        if self._database.waiting.get(self._locked) is self._transactions and len(self._keys) < _SHARED_KEYS_MAX:
+            self._database.waiting_for.update(dict.fromkeys(self._locked, self))
+
+    def _joins_another(self) -> bool:
+        """Join a waiting batch that shares a key with this one, if together they still commit in one round."""
+        waiting_for, transactions = self._database.waiting_for, self._session.store.transactions()
+        other = next((waiting_for[key] for key in self._locked if key in waiting_for), None)
+        if other is None or len(other._transactions) + len(self._transactions) > limits.ISOLATED_TOGETHER_MAX:
+            return False
+        more = [key for key in self._locked if key not in other._keys]
+        if len(other._keys) + len(more) > _SHARED_KEYS_MAX or not transactions.in_one_group([*other._locked, *more]):
+            return False
+        other._transactions += self._transactions
+        other._keys += more
+        return True
 
     async def _run(self) -> list[Any] | Failure:
         # Close the batch: a transaction that joined after the reads could miss a write that its client has seen.
         if self._database.waiting.get(self._locked) is self._transactions:
             del self._database.waiting[self._locked]
+        for key in self._locked if self._database.waiting_for else ():
+            if self._database.waiting_for.get(key) is self:
+                del self._database.waiting_for[key]
         self._was_shared = len(self._transactions) > 1
         self._session.resolve_ms = max([one.session.resolve_ms for one in self._transactions])
         self._attempts = Attempts(self._session, self._began_ms, speculates=True)
@@ -375,7 +396,7 @@ class _Batch:
             in_doubt.close()
             if isinstance(result, PutResult) and not result.done:
                 if is_wanted():
-                    _Batch([one for one, _ in waiting], self._locked, self._watched, self._alone).start()
+                    _Batch([one for one, _ in waiting], self._watched, self._alone).start()
                 return
             failure = None if isinstance(result, PutResult) else unknown
             for effect in self._after_commit if failure is None else ():
@@ -395,7 +416,7 @@ class _Batch:
     def _start_again(self, transactions: list[_Transaction], alone: bool = False) -> None:
         """Move transactions to a new batch with only the declared keys: other bodies' keys would count against the
         limits."""
-        batch = _Batch(transactions, self._locked, {}, alone)
+        batch = _Batch(transactions, {}, alone)
         batch._began_ms = self._began_ms
         batch.start()
 

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import key_hash
 from quorate.base.limits import CHANGES_PER_STEP_MAX, PAGE_FANOUT
 from quorate.base.steps import Divided, finished
 from quorate.data.failures import Failed
@@ -48,7 +47,6 @@ from quorate.node.store import (
 )
 from quorate.node.transactions.protocol import Transactions
 from quorate.node.versions.contexts import context_of
-from quorate.node.versions.results import got
 from quorate.node.versions.write_rules import Rules
 
 Lister = Callable[[], Awaitable[list[bytes]]]
@@ -329,10 +327,7 @@ class Workspace:
             return _disk_failed(error)
 
     def _get(self, draft: Draft, request: GetRequest) -> Any:
-        found = got(draft.record, key_hash(request.key), self._now_ms)
-        if draft.element_list is not None and found.collection is not None:
-            return replace(found, collection=replace(found.collection, elements=draft.element_list.as_tuple()))
-        return found
+        return draft.read(request.key, self._now_ms)
 
     def _put(self, before: Draft, request: PutRequest) -> Any:
         key, names, record, elements = (

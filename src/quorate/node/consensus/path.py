@@ -43,12 +43,12 @@ class ConsensusPath(OrderedPath):
         live_buckets: LiveBuckets,
         lone_writes: LoneWrites,
         leases: Leases,
-        lock_table: LockTable,
-        deliveries: Deliveries,
+        other: ConsensusPath | None = None,
     ) -> None:
+        """The `other` path shares its locks and the numbers of its writes with this one."""
         super().__init__(node, live_buckets, lone_writes, leases)
-        self.lock_table: Final = lock_table
-        self.deliveries: Final = deliveries
+        self.lock_table: Final[LockTable] = LockTable(node) if other is None else other.lock_table
+        self.deliveries: Final[Deliveries] = Deliveries(node.ports.number) if other is None else other.deliveries
 
     def get(self, get: Get) -> None:
         get.r = max(get.r, get.bucket.r)  # Always ask a majority: fewer replicas could miss the last write.

@@ -18,7 +18,7 @@ from quorate.node.consensus.proposals import OwnEvents, apply_once
 from quorate.node.consensus.register_store import Held
 from quorate.node.consensus.register_values import RegisterValue, Result
 from quorate.node.context import NodeContext
-from quorate.node.crdt.changes import long_write_ms
+from quorate.node.crdt.changes import IF_UNCHANGED, long_write_ms
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.groups.commits import NEEDS_INTENTS, apply_all, may_commit_together, others_of
 from quorate.node.groups.key_writes import KeyWrite, is_group_ballot, latest_record
@@ -30,7 +30,7 @@ from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, p
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.lock_table import LockTable
-from quorate.node.transactions.protocol import APPLY, COMMIT_ALL, needs_sync
+from quorate.node.transactions.protocol import APPLY, COMMIT_ALL, is_speculative, needs_sync
 from quorate.node.transactions.traces import ANY, WRITTEN
 
 
@@ -138,7 +138,10 @@ class Executor:
             leader.write(key, write.body, write.store(node), bucket.synced or syncs_step, write.changes_pending)
         synced = syncs_step or (bucket.synced and bool(write.body))
         for one, result in zip(batch, results, strict=True):
-            self._hold(leader, key, one, result, bool(write.body), synced)
+            if is_speculative(one.request) and not isinstance(result, Blocked):
+                node.ports.scheduler.call_soon(partial(one.answer, result))  # The commit will check this read.
+            else:
+                self._hold(leader, key, one, result, bool(write.body), synced)
         return True
 
     def _commit(self, leader: Leader, job: Job, request: PutRequest) -> bool:
@@ -165,8 +168,6 @@ class Executor:
         synced = any(node.view.bucket_of(write.key).synced for write in writes)
         for write, push in zip(writes, pushes, strict=True):
             leader.write(write.key, write.body, push, synced or trace > 0, trace > 0)
-        if request.delivery is not None:
-            leader.keep_current(request.delivery.member)
         synced = synced or (trace > 0 and self._registers.syncs_transactions)
         self._hold(leader, job.key, one, result, bool(writes), synced, [write.key for write in writes])
         if changed:
@@ -189,6 +190,8 @@ class Executor:
             has_written = False
         elif request.delivery is not None:
             origin = request.delivery.member
+            if request.condition == IF_UNCHANGED and origin != self._node.ports.number:
+                leader.keep_current(origin)
         self._node.load.in_flight += 1
         leader.hold(Reply(key, one, (keys or [key]) if has_written else []), synced, origin)
 

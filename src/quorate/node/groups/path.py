@@ -29,9 +29,8 @@ from quorate.node.requests import PutRequest
 
 class GroupPath(ConsensusPath):
     def __init__(self, per_key: ConsensusPath, lone_writes: LoneWrites) -> None:
-        node, lock_table = per_key.node, per_key.lock_table
-        super().__init__(node, per_key.live_buckets, lone_writes, per_key.leases, lock_table, per_key.deliveries)
-        self.groups: Final = Groups(node, self.live_buckets, lock_table)
+        super().__init__(per_key.node, per_key.live_buckets, lone_writes, per_key.leases, per_key)
+        self.groups: Final = Groups(self.node, self.live_buckets, self.lock_table)
 
     def _start(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         self.groups.serve(Job(key, requests, done))

@@ -96,6 +96,9 @@ class Committer:
     def read_speculatively(self, key: KeyName) -> GetResult | None:
         return self._read_speculatively(self._live(key))
 
+    def in_one_group(self, keys: Sequence[KeyName]) -> bool:
+        return self._one_round.in_one_group([self._live(key) for key in keys])
+
     def reserve(
         self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]
     ) -> None:

@@ -47,10 +47,19 @@ class OneRoundCommits:
         self._refused: set[KeyName] = set()
         """The primaries of commits that a leader has refused to do in one round. Their next attempt uses intents."""
 
+    def in_one_group(self, keys: list[KeyName]) -> bool:
+        node, found = self._node, set()
+        for name, key in keys:
+            bucket = node.view.bucket(name)
+            if not bucket.serialised or bucket.converting:
+                return False
+            found.add(self._groups.voters_of(node.place(bucket, name, key)[1]))
+        return len(found) == 1 and node.view.level >= GROUPS_LEVEL
+
     def put_for(self, request: CommitRequest) -> PutRequest | None:
         """The put that commits `request` in one round, or None if that needs intents."""
-        node, view = self._node, self._node.view
-        if view.level < GROUPS_LEVEL or len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
+        node = self._node
+        if node.view.level < GROUPS_LEVEL or len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
             return None
         primary = primary_of(request.writes)
         if self._refused and (primary.bucket, primary.key) in self._refused:
@@ -60,14 +69,11 @@ class OneRoundCommits:
         others += [
             PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=_GUARD) for key, seen in request.reads.items()
         ]
-        voters: tuple[int, ...] = ()
-        for put in [primary, *others]:
-            bucket = view.bucket(put.bucket)
-            own = self._groups.voters_of(node.place(bucket, put.bucket, put.key)[1])
-            is_large = bool(put.changes) and (is_long(put.changes) or adopts(put.changes))
-            if is_large or not bucket.serialised or own != (voters or own):
+        for write in request.writes:
+            if write.changes and (is_long(write.changes) or adopts(write.changes)):
                 return None
-            voters = own
+        if not self.in_one_group([(put.bucket, put.key) for put in [primary, *others]]):
+            return None
         puts = _encode(others)
         if len(puts) > min(limits.ONE_ROUND_WRITES_BYTES_MAX, node.ports.options.value_bytes_max):
             return None

@@ -66,6 +66,13 @@ def is_repeatable(step: Step | None) -> bool:
     return step is None or step.action in (WRITE, COMMIT_ALL)
 
 
+def is_speculative(request: object) -> bool:
+    """True for a `RESERVE` whose sender accepts a value that may be undecided."""
+    if not isinstance(request, PutRequest) or request.step is None:
+        return False
+    return request.step.action == RESERVE and request.w == 1
+
+
 def needs_commit_records(step: Step | None) -> bool:
     """True if the step needs intents or commit records. A bucket has neither while its `conflicts` is being changed."""
     return step is not None and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE)
@@ -147,6 +154,9 @@ class Transactions(Protocol):
     def read_speculatively(self, key: KeyName) -> GetResult | None:
         """Read this node's own copy, which may be outdated or undecided. If it returns None, use a get."""
         ...
+
+    def in_one_group(self, keys: Sequence[KeyName]) -> bool:
+        """True if these keys have the same replicas and leader, so that one round can commit them."""
 
     def reserve(
         self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]

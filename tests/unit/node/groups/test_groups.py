@@ -54,6 +54,15 @@ def test_a_transaction_takes_one_round():
     assert (cluster.count(Accept), cluster.count(Accepted), len(cluster.sent)) == (1, 1, 2)
 
 
+def test_transactions_that_wait_for_one_key_share_a_commit():
+    cluster = GroupCluster()
+    clients = [cluster.client(2) for _ in range(9)]
+    for number, client in enumerate(clients):
+        client.send_multi([("SET", f"b:own{number}", 1), ("INCR", "b:x")])
+    assert [client.reply()[1] for client in clients] == list(range(1, 10))
+    assert cluster.count(ForwardReply) == 2
+
+
 def test_an_idle_group_sends_nothing_and_keeps_no_entries():
     cluster = GroupCluster()
     cluster.world.run(2_000)
