@@ -44,7 +44,7 @@ from quorate.node.versions.context_tokens import decode_context, encode_context
 from quorate.node.versions.contexts import context_of
 from quorate.node.versions.results import got
 from quorate.node.versions.write_rules import SUPERSEDED_KEPT_MS, Rules
-from quorate_testing.record_invariants import check
+from quorate_testing.sim.record_invariants import check
 from tests.sampling import first_of
 
 SEEDS = first_of(range(16))

@@ -13,7 +13,7 @@ from quorate.dynamo.versions.record import Record, Sibling, decode_record, encod
 from quorate.dynamo.versions.values import Values
 from quorate.node.versions.algebra import sync
 from quorate.storage.commit_queue import CommitQueue
-from quorate_testing.record_invariants import check
+from quorate_testing.sim.record_invariants import check
 from tests.sampling import examples
 from tests.unit.dynamo.hints.node_ports import node_ports
 from tests.unit.small_cluster import DictEngine, Ports, World

@@ -20,9 +20,9 @@ from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, Vers
 from quorate.dynamo.versions.version_vectors import join
 from quorate.node.retries.attempts import is_derived
 from quorate.storage.envelope import unpack
-from quorate_testing.record_invariants import check
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import Violation, WriteEntry, covers, same_event
+from quorate_testing.sim.record_invariants import check
 
 
 class Observer:

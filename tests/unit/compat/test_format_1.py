@@ -29,7 +29,7 @@ from quorate.node.versions.context_tokens import decode_context, encode_context
 from quorate.node.versions.contexts import context_after, context_of
 from quorate.server.configuration import decode_secret
 from quorate.server.directory.json_files import write_document
-from quorate_testing.record_invariants import check
+from quorate_testing.sim.record_invariants import check
 from tests.unit.compat import format_1
 from tests.unit.compat.format_1 import A, B, context, record, sibling
 
