@@ -45,6 +45,19 @@ def built_everywhere(cluster: Cluster) -> bool:
     return not found["missing"] and {found["feed"], *[index["state"] for index in found["indexes"]]} == {"ready"}
 
 
+def check_partial_results(cluster, users):
+    index, changes = users.index("age"), users.changes(partial=True)
+    assert [key for key, _ in index.query(partial=True)] == ["grace", "alan"] and index.incomplete
+    assert {change.key for change in changes} == {"ada", "alan", "grace"} and changes.incomplete
+    for path in ("indexes/age?partial=true", "changes?partial=true"):
+        assert json.load(http(cluster, path))["incomplete"]
+    with http(cluster, "changes?partial=true", Accept="text/event-stream") as stream:
+        assert next(line for line in stream if line.startswith(b"event: ")) == b"event: incomplete\n"
+    for arguments in (("index", "query", "users", "age"), ("watch", "users", "--all", "--once")):
+        done = succeeded(cluster, *arguments, "--partial")
+        assert b"grace" in done.stdout and b"may be missing" in done.stderr
+
+
 def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(3, patient=True)
     with quorate.connect(cluster.addresses, timeout_ms=30_000) as client:
@@ -78,16 +91,7 @@ def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_pat
             assert next(change["event"] for change in stream if change.get("key") == "ada") == "del"
 
         cluster.node(2).kill()
-        index, changes = users.index("age"), users.changes(partial=True)
-        assert [key for key, _ in index.query(partial=True)] == ["grace", "alan"] and index.incomplete
-        assert {change.key for change in changes} == {"ada", "alan", "grace"} and changes.incomplete
-        for path in ("indexes/age?partial=true", "changes?partial=true"):
-            assert json.load(http(cluster, path))["incomplete"]
-        with http(cluster, "changes?partial=true", Accept="text/event-stream") as stream:
-            assert next(line for line in stream if line.startswith(b"event: ")) == b"event: incomplete\n"
-        for arguments in (("index", "query", "users", "age"), ("watch", "users", "--all", "--once")):
-            done = succeeded(cluster, *arguments, "--partial")
-            assert b"grace" in done.stdout and b"may be missing" in done.stderr
+        check_partial_results(cluster, users)
 
     other = make_cluster(1)
     run(other, "restore", tmp_path / "backups")
