@@ -30,7 +30,7 @@ acknowledged write. |
 | SIGHUP | Reloads the [configuration](configuration.md) and certificates. Stops the node if its terminal was closed. |
 """
 _DESCRIBED_ELSEWHERE: Final = {"bench": "../operate/capacity.md#measure-your-cluster", "sim": "../internals/testing.md"}
-_DESCRIBED_IN_FULL: Final = ("put", "get", "status")
+_DESCRIBED_IN_FULL: Final = ("get", "status")
 """The manual explains the other commands, so their sections have only the first paragraph of the help."""
 _SHARED_BY_MIN: Final = 3
 """An option that so many commands have is described once."""
@@ -52,9 +52,9 @@ def page() -> str:
         table(("task", "commands"), index),
         "## Common options",
         "Every command that connects to a cluster takes these options. The others take `--json` too.",
-        _options_table(_options(_COMMON.params, root)),
+        _options_list(_options(_COMMON.params, root)),
         "Several commands take these:",
-        _options_table(shared),
+        _options_list(shared),
         "## Exit codes",
         table(("code", "meaning"), [(str(code), meaning) for code, meaning in MEANINGS.items()]),
         _SIGNALS,
@@ -70,7 +70,7 @@ def _subcommands(group: click.Group, parent: click.Context) -> Iterator[click.Co
         if command is not None and not command.hidden:
             context = click.Context(command, parent, name)
             yield context
-            if isinstance(command, click.Group):
+            if isinstance(command, click.Group) and name not in _DESCRIBED_ELSEWHERE:
                 yield from _subcommands(command, context)
 
 
@@ -91,16 +91,19 @@ def _section(context: click.Context, shared: list[_Option]) -> Iterator[str]:
     yield summary
     if name in _DESCRIBED_IN_FULL:
         yield from details
+    if name == "doctor":
+        yield "It takes the options of `quorate start`."
+        return
     if name in _TAKE_SETTINGS:
         yield "Most [settings](configuration.md) have an option. The other options are:"
     options = _own_options(context)
-    yield _options_table([row for row in options if row not in shared])
+    yield _options_list([row for row in options if row not in shared])
     if flags := [usage.strip("`").split()[0] for usage, meaning in options if (usage, meaning) in shared]:
         yield f"Takes {code_list(flags)}."
 
 
 def _own_options(context: click.Context) -> list[_Option]:
-    """The options of a command that no other page, and no table of common options, describes."""
+    """The options of a command that no other page, and no list of common options, describes."""
     if _name(context) in _DESCRIBED_ELSEWHERE:
         return []
     common = {(option.name, getattr(option, "help", "")) for option in _COMMON.params}
@@ -134,10 +137,10 @@ def _options(parameters: list[click.Parameter], context: click.Context) -> list[
     return rows
 
 
-def _options_table(rows: list[_Option]) -> str:
-    return table(("option", "meaning"), rows) if rows else ""
+def _options_list(rows: list[_Option]) -> str:
+    return "\n".join(f"- {usage}: {meaning}" for usage, meaning in rows)
 
 
 def _ranges_in_words(text: str) -> str:
     text = re.sub(r"([\d.]+)<=x<=([\d.]+)", r"\1 to \2", text)
-    return re.sub(r"x>=([\d.]+)", r"at least \1", text)
+    return re.sub(r"x>=([\d.]+)", r"at least \1", text.replace("[x>=1]", ""))

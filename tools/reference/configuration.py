@@ -48,7 +48,7 @@ _SAMPLE_HEAD = """\
 """
 _FIXED_DEFAULTS: Final = {"engine", "partitions", "grace_s", "conflicts"}
 """These fields are empty until they are set. The first word of the default in their docstring is the real value."""
-_EXAMPLES: Final = {"weight": 2, "workers": 4, "cache_bytes_max": 512 << 20}
+_EXAMPLES: Final = {"weight": 2, "workers": 4, "cache_bytes_max": 512 << 20, "kv_get_elements": 3}
 """Numbers whose default depends on the node, so that no value in the file could show it."""
 
 

@@ -9,7 +9,6 @@ from tools.reference.markdown import document, table
 from quorate.adapters.storage.rocksdb_options import PINNED_BUFFERS_MAX, WRITE_BUFFER_BYTES_DEFAULT
 from quorate.api import logins
 from quorate.base import limits
-from quorate.base.options import NodeOptions
 from quorate.cli.nodes import local_cluster
 from quorate.dynamo.ring import buckets
 from quorate.node.buckets import bucket_epochs
@@ -50,8 +49,6 @@ _DATA: Final = (
      f"{limits.EXPIRED_STRINGS_MAX} strings, {limits.EXPIRED_SUMS_MAX:,} partial sums or "
      f"{limits.EXPIRED_SKETCHES_MAX} sketches",
      "A write that needs more is [refused](../build/keys.md#ttls)."),
-    ("Retries that a key remembers while a node is out of contact", f"{limits.RETRIES_MAX:,}",
-     "A further [retry](../build/retries.md) is not applied, and its outcome is unknown."),
     ("Hash, list, set or sorted set", f"{limits.MEMBERS_PAGED_MAX:,} elements and {_size(limits.BYTES_PAGED_MAX)}",
      "Limits clients' writes only."),
     ("One write of a collection", f"{limits.ELEMENTS_MAX:,} elements and {_size(limits.ELEMENTS_BYTES_MAX)}",
@@ -66,18 +63,11 @@ _REQUESTS: Final = (
     ("Page of a listing", f"{limits.LIST_PAGE_KEYS_MAX:,} keys",
      f"A page with values ends at {_size(limits.RANGE_BYTES_MAX)}."),
     ("Writes waiting for one key", f"{limits.CHANGES_WAITING_MAX:,}", "Further writes are refused."),
-    ("Repeats that a `conflicts=none` key recognises", f"its last {limits.REGISTER_OPERATIONS_MAX} writes", ""),
     ("Redis command", f"{_size(limits.COMMAND_BYTES_MAX)} and {limits.COMMAND_ARGUMENTS_MAX:,} arguments",
      f"{_size(limits.UNAUTHENTICATED_BYTES_MAX)} before authentication."),
     ("Pipeline", f"{limits.PIPELINE_REQUESTS_MAX} requests in flight",
      f"Further commands wait in the socket. Each {limits.PIPELINE_REQUEST_ARGUMENTS} arguments count as a request."),
     ("Commands behind a blocked pop", _size(limits.BLOCKED_INPUT_BYTES_MAX), "The node disconnects the client."),
-    ("Attempts to put back an undelivered element", f"{limits.ABANDONED_POP_MS_MAX // 3_600_000} hours",
-     f"{_time(limits.REQUEUE_MS_MAX)} if a node has more than {limits.ABANDONED_POPS_MAX:,} pops in flight. "
-     "The node then logs `could not put back`."),
-    ("Wait for the outcome of a pop or `GETDEL` in an always-writable bucket", _time(limits.TAKE_IN_DOUBT_MS_MAX),
-     f"Meanwhile each replica keeps receipts for up to {limits.COMPLETION_RANGES_MAX:,} versions. Beyond either limit, "
-     "the reply is `UNKNOWN`, and contains the data."),
     ("Transaction", f"{limits.TRANSACTION_COMMANDS_MAX:,} commands and {_size(limits.TRANSACTION_BYTES_MAX)}", ""),
     ("Keys of an isolated transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}",
      f"Their values have at most {_size(limits.COMMAND_BYTES_MAX)}, the names of those that it writes "
@@ -88,8 +78,6 @@ _REQUESTS: Final = (
      "contention can have the same effect."),
     ("Attempts of a contended transaction or script",
      f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}", ""),
-    ("Wait of a write for a transaction", f"its time limit, less {_time(limits.INTENT_PATIENCE_MS)}",
-     f"The transaction then starts again. It may hold the key for {_time(limits.INTENT_PATIENCE_MS)} in any case."),
     ("Watched keys", f"{limits.WATCHED_KEYS_MAX:,} per client", ""),
     ("Script run", f"{_time(limits.SCRIPT_TIME_MS_MAX)} and {limits.SCRIPT_INSTRUCTIONS_MAX:,} instructions",
      f"Processor time. Its commands get another {_time(limits.SCRIPT_COMMANDS_MS_MAX)}."),
@@ -144,18 +132,11 @@ _CLUSTER: Final = (
     ("A user's password", f"{users.PASSWORD_LENGTH_MIN} characters to {_size(users.PASSWORD_BYTES_MAX)}", ""),
 )  # fmt: skip
 _STORAGE: Final = (
-    ("Free disk space", f"{NodeOptions().disk_free_fraction_min:.0%}",
-     "With less, or without its [reserve](../operate/failures.md#a-full-or-missing-disk), a node stores no writes."),
     ("Hints per node", _size(limits.HINTS_BYTES_MAX),
      "Other regions may use half. Anti-entropy repairs what does not fit."),
-    ("Wait for an unreachable replica", _time(limits.HINT_REDIRECT_MS), "Its hints then go to the other replicas."),
-    ("Record that can be repaired", _size(limits.EXCHANGE_RECORD_BYTES_MAX),
-     "Only siblings from many isolated nodes can exceed it. The node logs such a record."),
     ("Snapshots for exports", f"{snapshots.SNAPSHOTS_MAX}, and {snapshots.SNAPSHOTS_PER_BUCKET_MAX} of one bucket",
      f"None begins while a node's snapshots and write buffers take "
      f"{_size(PINNED_BUFFERS_MAX * WRITE_BUFFER_BYTES_DEFAULT)} of memory."),
-    ("Unread snapshot", _time(snapshots.SNAPSHOT_LEASE_MS),
-     "One that is read has no age limit. It keeps the files of its moment, unless the disk becomes full."),
     ("Pause of transactions for a snapshot", _time(snapshots.SNAPSHOT_PAUSE_MS_MAX),
      f"The next one waits {snapshots.SNAPSHOT_REST_FACTOR} times as long as this one took."),
     ("Backup speed", f"{_size(limits.BACKUP_BYTES_PER_S_MAX)}/s per node", ""),
@@ -173,4 +154,5 @@ _SECTIONS: Final = {
 def page() -> str:
     """The text of docs/reference/limits.md."""
     sections = [f"## {title}\n\n{table(('what', 'limit', 'notes'), rows)}" for title, rows in _SECTIONS.items()]
-    return document("Limits", "Limits are fixed unless a [setting](configuration.md) is named.", *sections)
+    introduction = "Limits are fixed unless a [setting](configuration.md) is named. `base/limits.py` has internal ones."
+    return document("Limits", introduction, *sections)

@@ -10,7 +10,8 @@ from quorate.adapters.metrics.series import SERIES, Series
 
 _INTRODUCTION: Final = """
 Every node serves these series at `GET /metrics` on its HTTP port, in the Prometheus text format.
-[Monitoring](../operate/monitoring.md) shows how to scrape them.
+[Monitoring](../operate/monitoring.md) shows how to scrape them, and the
+[runbook](../operate/runbook.md) explains the alerts.
 
 - Counters start at 0 with each process. `process_…` and `python_gc_…` are the standard series of the Python client
   library.

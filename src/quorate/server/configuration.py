@@ -162,9 +162,8 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Limit of the caches, in bytes. With several workers, the limit of each. Default: 1/24 of the memory, from 96 to
     768 MiB."""
     kv_get_elements: Literal[0, 3, 4] = 0
-    """Elements in each row of `KV.GET` for clients that do not identify themselves: 3 for the command line of the first
-    release, 4 for those up to 0.10. Default: 3 on a node that was upgraded directly from the first release, otherwise
-    4."""
+    """Elements in each row of `KV.GET` for clients that do not identify themselves, 3 or 4. Only old command lines need
+    it: see docs/operate/upgrades.md. Default: 4, or 3 after some upgrades."""
     log_format: Literal["text", "json"] = "text"
     """`text` or `json`."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"

@@ -77,8 +77,7 @@ patience_option = click.option(
 @layout_options
 @click.option(
     "--bucket-ttl/--no-bucket-ttl", default=None,
-    help="Give exported values without an expiry the bucket's ttl.  [default: only if the export has no expiries, "
-    "like those of the first release]",
+    help="Give exported values without an expiry the bucket's ttl.  [default: only if the export has no expiries]",
 )  # fmt: skip
 @concurrency_option
 @patience_option
