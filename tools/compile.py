@@ -3,6 +3,18 @@
 It works on a copy of the sources in a folder of its own under build/, and moves the result into place in one step
 (`quorate._compiled`). So it can be stopped at any time, sources may change while it runs, and nodes can start.
 A lock lets one run at a time.
+
+mypyc restricts the modules in src/quorate/compiled_modules.txt:
+
+- Do not define a `msgspec.Struct`. mypyc drops its class options, which silently changes its encoding.
+- Do not inherit from an uncompiled class, or the other way round. A subclass cannot narrow an attribute's type.
+- Declare constants `Final`, or each use costs a dictionary look-up. mypyc copies such constants, so list each
+  uncompiled module that supplies one in `CONSTANTS` in src/quorate/_compiled.py.
+- Annotate unchecked arguments from users as `object`. Otherwise the compiled code raises its own `TypeError` first.
+- Do not write an endless generator expression, which mypyc turns into a list, or a `NamedTuple` with a field of type
+  `object`, which fails on import.
+- Prefer plain classes on hot paths: their attributes become fields. `isinstance` with a struct's class is slow when the
+  answer is no, so test for the usual class.
 """
 
 from __future__ import annotations

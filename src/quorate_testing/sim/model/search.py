@@ -9,6 +9,9 @@
 - Of two GETDELs that return a value, one sees the other, under any fault and in any regions. Nor do two GETSETs or
   GETDELs return the same increment.
 - An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
+- A write with a context may be refused in two cases: the context is of a large collection whose counters may have
+  grown, or it is from before the bucket left `conflicts=none` and the key may have changed. Such a context may also be
+  refused by a coordinator that lacks its version.
 """
 
 from __future__ import annotations
