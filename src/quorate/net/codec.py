@@ -83,12 +83,12 @@ def weigh_elements(elements: Sequence[Any]) -> int:
     return size_bytes
 
 
-def weigh_writes(writes: list[Any]) -> int:
+def weigh_writes(writes: list[tuple[Any, ...]]) -> int:
     """Return an upper bound on the encoded size of `writes`, each of which has a record as its third field."""
-    size_bytes = 0
+    size_bytes = LIGHT_BYTES * len(writes)
     for write in writes:
         body: bytes = write[2]
-        size_bytes += LIGHT_BYTES + len(body)
+        size_bytes += len(body)
     return size_bytes
 
 

@@ -9,7 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -61,7 +61,7 @@ _decode: Final = msgspec.msgpack.Decoder(Record).decode
 def encode_record(record: Record) -> bytes:
     """The canonical bytes of a record, with its clock sorted by actor."""
     clock = record.clock
-    if len(clock) > 1 and not in_order(clock):
+    if not in_order(clock):
         clock = dict(sorted(clock.items()))
         record = Record(clock, record.siblings, record.elements)
     siblings = record.siblings
@@ -73,6 +73,8 @@ def encode_record(record: Record) -> bytes:
 
 def in_order(clock: VersionVector) -> bool:
     """True if `clock` is sorted by actor. It usually is, because most clocks come from decoded records."""
+    if len(clock) < 2:
+        return True
     last = 0
     for actor in clock:
         if actor < last:
@@ -97,10 +99,11 @@ def finish_decoding(record: Record) -> None:
     Raises `msgspec.DecodeError` if siblings or elements are out of order, or the clock does not cover them.
     """
     clock, last, has_aliases = record.clock, 0, False
-    for sibling in record.siblings:
-        actor = sibling.actor
+    siblings: list[Any] = record.siblings  # With its real type, compiled code would copy each actor to look it up.
+    for sibling in siblings:
+        actor: int = sibling.actor
         has_aliases = has_aliases or actor < ALIAS_END
-        if actor <= last or clock.get(actor, 0) < sibling.counter:
+        if actor <= last or clock.get(sibling.actor, 0) < cast(int, sibling.counter):
             raise msgspec.DecodeError("no record: its siblings do not fit its clock")
         last = actor
     elements = record.elements

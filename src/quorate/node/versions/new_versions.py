@@ -280,13 +280,17 @@ class NodeVersions(NewVersions):
         self, old: Record, marker: int, digest: int, name: int, request: PutRequest, kind: int, expiry_ms: int
     ) -> Coordinated:
         """The fast path of `_add`, with the same result: a put without a context replaces a single value."""
-        marker = marker if vouches(marker, self._epochs.floor, self._member) else 0
-        actor, marker = self._actor_of_put(old, marker, None)
-        time, clock = self._hybrid_clock.tick(self._clock.wall_ms(), old.siblings[0].time), old.clock.copy()
-        counter = clock[actor] = end_of_block(clock.get(actor, 0)) + 1
-        write = Sibling(actor, counter, time, request.value, request.content_type, kind, expiry_ms, request.operation)
-        new = Record(clock, [write])
-        return PutResult(client_context(new, name), 1), encode_record(new), marker, digest, True
+        clock, is_own = old.clock.copy(), vouches(marker, self._epochs.floor, self._member)
+        actor, known, operation = marker, clock.get(marker, 0), request.operation
+        if not is_own or known > COUNTER_MAX:
+            actor, marker = self._actor_of_put(old, marker if is_own else 0, None)
+            known = clock.get(actor, 0)
+        time = self._hybrid_clock.tick(self._clock.wall_ms(), old.siblings[0].time)
+        counter = clock[actor] = end_of_block(known) + 1
+        write = Sibling(actor, counter, time, request.value, request.content_type, kind, expiry_ms, operation)
+        shown = (actor,) if len(clock) > 1 else None
+        seen = Context(clock, time, name, (), (), shown, (operation,) if operation else ())
+        return PutResult(seen, 1), encode_record(Record(clock, [write])), marker, digest, True
 
     def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
         if request.delete:
