@@ -29,7 +29,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import instructions
 from instructions import VALUE, Client
@@ -43,6 +42,8 @@ from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import PARTITIONS_DEFAULT, SLOTS
 from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.dynamo.gossip.failure_detector import TICK_INTERVAL_MS
+from quorate.net.messages import PeerMessage
+from quorate.node.membership.paxos.protocol import RecoveryQuestion
 
 MGET_KEYS = 16
 KEYS_PER_NODE = 256
@@ -143,6 +144,8 @@ def warm_up(loads: list[Rounds], folder: Path, clients: list[Client], nodes: lis
     The node under callgrind was slow while the clocks ran, so reads would avoid it. A few ticks after these writes,
     which take no time, all peers count as equally near.
     """
+    for client, sent in zip(clients, loads[0][0], strict=True):  # A new cluster's first writes may need its timers.
+        client.exchange(sent)
     instructions.set_clocks(folder, instructions.COUNT_RATE)
     time.sleep(2)
     for load in loads:
@@ -163,17 +166,24 @@ def run(load: Rounds, clients: list[Client], nodes: list[subprocess.Popen[bytes]
             instructions.take_turns(nodes)  # The third replicas of the last writes may not have answered yet.
 
 
+class CountedCluster(SmallCluster):
+    def __init__(self, size: int) -> None:
+        self.counted_frames: set[tuple[int, int, float]] = set()
+        super().__init__(size, PARTITIONS_DEFAULT)
+
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
+        frame = (sender, target, self.world.now_ms)
+        # A new node repeats this question to all peers at each connection, and here all connect at the same instant.
+        if type(message) is not RecoveryQuestion or frame not in self.counted_frames:
+            self.counted_frames.add(frame)
+            super().transmit(sender, target, message)
+
+
 def simulate(size: int, depth: int) -> None:
     """Print the calls, messages and frames for each key, on simulated nodes."""
-    cluster = SmallCluster(size, PARTITIONS_DEFAULT)
-    sessions = [session_of(cluster, number) for number in cluster.nodes]
+    cluster = CountedCluster(size)
+    sessions, frames = [session_of(cluster, number) for number in cluster.nodes], cluster.counted_frames
     rounds = max(1, min(KEYS_PER_NODE, SIMULATED_KEYS_MAX // size) // depth)
-    frames: set[tuple[int, int, float]] = set()
-    transmit = cluster.transmit
-
-    def note_frame(sender: int, target: int, message: Any) -> None:
-        frames.add((sender, target, cluster.world.now_ms))
-        transmit(sender, target, message)
 
     def run_simulated(load: Rounds) -> None:
         for own in load:
@@ -184,7 +194,6 @@ def simulate(size: int, depth: int) -> None:
                 replies = session.replies()
                 assert len(replies) == len(sent) and not any(isinstance(one, Exception) for one in replies), replies
 
-    cluster.transmit = note_frame  # type: ignore[method-assign]
     for name, load in cases(cluster.ring.owners, depth, rounds):
         if name.startswith("SET"):
             run_simulated(load)
