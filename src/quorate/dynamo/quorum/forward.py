@@ -218,7 +218,7 @@ class ForwardOperation:
             self.restart(self._request_to_restart(left_ms), self._reply_to_repeat())
 
     def _reply_to_repeat(self) -> Callable[[Any], None]:
-        return self._reply_or_unknown if self.may_have_arrived else self.reply
+        return self._reply_or_unknown if self.may_have_arrived and self.is_put else self.reply
 
     def _reply_or_unknown(self, result: Any) -> None:
         """Reply with `result`, but report a failure as "unknown": an earlier attempt may have succeeded."""
