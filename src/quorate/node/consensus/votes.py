@@ -8,7 +8,7 @@ So the node *abstains* until two things have happened, in this order:
 
 1. The ring has a newer version than any under which the node can have voted. Votes of different versions never count
    together, so the forgotten ones are void. The node requests a new version if necessary.
-2. The node has bootstrapped again: it has compared each partition with enough replicas to have every decided value.
+2. The node has every decided value again: it has bootstrapped, and has received its groups' tails from their leaders.
 
 A store that may have been restored from a backup also abstains, until its peers have ruled that out. If several
 replicas have lost their disks, they keep abstaining where they could show half a transaction
@@ -155,7 +155,7 @@ class RegisterVotes:
 
     def abstains(self, key: bytes) -> bool:
         """True if this node may have forgotten a promise or an accepted value of the register `key`."""
-        if self._abstains_on_all():
+        if self._abstains_on_all() or (self._tails.forgot and self._tails.may_lack(key)):
             return True
         if self._withheld.given_up and self._withheld.holds(key):
             return True
@@ -205,7 +205,7 @@ class RegisterVotes:
             self._note(version)
         elif version > self._forgotten:
             self._bootstrap.begin(self._damaged)
-            if self._damaged is None:
+            if self._damaged is None and self._view.level >= GROUPS_LEVEL:
                 self._tails.set_forgot(self._forgotten)
             self._note(None)
             log.info("this node will vote on keys of conflicts=none buckets again after it has bootstrapped")

@@ -45,6 +45,9 @@ class Job:
         self.pages: PageSet | None = None
         """The pages that were prepared in steps for the first request, a large write."""
         self.precomputations = 0
+        self.loaded: set[bytes] = set()
+        self.is_paused = False
+        self.awaits_former_group = False
 
 
 def fail(node: NodeContext, requests: list[WaitingRequest], kind: FailureKind, message: str) -> None:
@@ -96,6 +99,10 @@ class Executor:
         while commit is None and not job.one_by_one and count < len(requests) and _commit_of(requests[count]) is None:
             count += 1
         batch, node = requests[:count], self._node
+        if (full := leader.read_only_voters()) and any(isinstance(one.request, PutRequest) for one in batch):
+            fail(node, batch, "unavailable", f"too many replicas are read-only: {', '.join(node.peers.names(full))}")
+            del requests[:count]
+            return True
         try:
             if not (self._run(leader, job, batch) if commit is None else self._commit(leader, job, commit)):
                 return False
@@ -119,7 +126,7 @@ class Executor:
     def _run(self, leader: Leader, job: Job, batch: list[WaitingRequest]) -> bool:
         node, key = self._node, job.key
         held = latest_record(self._registers, leader.tail, leader, key)
-        if self._must_load(leader, key, held):
+        if self._must_load(leader, job, key, held):
             self._load(job, [key])
             return False
         write = self._begin(key, held, [one.request for one in batch], job.pages)
@@ -136,7 +143,7 @@ class Executor:
         syncs_step = self._registers.syncs_transactions and any(map(_needs_sync, batch))
         if write.encode(node, leader.ballot, 0):
             leader.write(key, write.body, write.store(node), bucket.synced or syncs_step, write.changes_pending)
-        synced = syncs_step or (bucket.synced and bool(write.body))
+        synced = syncs_step or (bucket.synced and bool(write.body)) or leader.awaits_sync(key)
         for one, result in zip(batch, results, strict=True):
             if is_speculative(one.request) and not isinstance(result, Blocked):
                 node.ports.scheduler.call_soon(partial(one.answer, result))  # The commit will check this read.
@@ -154,7 +161,7 @@ class Executor:
         if not all(may_commit_together(node, self._live_buckets, key) and self._serves(leader, key) for key in keys):
             keys, refusal = keys[:1], NEEDS_INTENTS
         found = {key: latest_record(self._registers, leader.tail, leader, key) for key in keys}
-        if unloaded := [key for key, held in found.items() if self._must_load(leader, key, held)]:
+        if unloaded := [key for key, held in found.items() if self._must_load(leader, job, key, held)]:
             self._load(job, unloaded)
             return False
         writes = [self._begin(key, held, [others.get(key, request)], None) for key, held in found.items()]
@@ -168,7 +175,7 @@ class Executor:
         synced = any(node.view.bucket_of(write.key).synced for write in writes)
         for write, push in zip(writes, pushes, strict=True):
             leader.write(write.key, write.body, push, synced or trace > 0, trace > 0)
-        synced = synced or (trace > 0 and self._registers.syncs_transactions)
+        synced = synced or (trace > 0 and self._registers.syncs_transactions) or any(map(leader.awaits_sync, keys))
         self._hold(leader, job.key, one, result, bool(writes), synced, [write.key for write in writes])
         if changed:
             self._lock_table.release(keys, step.ticket)
@@ -197,12 +204,17 @@ class Executor:
 
     # --- records ---
 
-    def _must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
+    def _must_load(self, leader: Leader, job: Job, key: bytes, held: Held) -> bool:
         """True unless `held` is known to be the key's latest record.
 
         A record from before the group may be one of several that were never decided, so it is loaded in any case.
+        So is an absent key while a voter is out of reach, because a restore may have written it past this leader.
         """
-        if key in leader.records or key in leader.tail.recent or self._loads.is_loaded(key):
+        if key in leader.records or key in leader.tail.recent:
+            return False
+        if held.register is None and key not in job.loaded and not leader.reaches_all():
+            return True
+        if self._loads.is_loaded(key):
             return False
         if held.register is not None and not is_group_ballot(held.ballot):
             return True
@@ -218,6 +230,7 @@ class Executor:
             node.ports.scheduler.call_soon(partial(self._resume, job))
 
         version = node.view.version
+        job.loaded.update(keys)
         left_ms = max([one.ends_ms for one in job.requests]) - node.ports.clock.monotonic_ms()
         self._loads.load(keys, max(1, int(left_ms)), on_loaded)
 
@@ -259,7 +272,7 @@ class Executor:
             elif is_committed:
                 more_ms = long_write_ms(node.ports.options.request_timeout_ms, len(wanted.incremental.changes))
                 one.ends_ms = max(one.ends_ms, node.ports.clock.monotonic_ms() + more_ms)
-            self._resume(job)
+            node.ports.scheduler.call_soon(partial(self._resume, job))
 
         precompute(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_precomputed)
 

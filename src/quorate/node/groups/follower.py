@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import takewhile
 from typing import Any
 
 from quorate.base.errors import PeerError
@@ -45,7 +46,10 @@ class Follower:
             if follows:
                 tail.stable = max(tail.stable, min(message.stable, message.previous.step))
             return False
-        self._store.accept(tail, message.previous, message.entries)
+        entries = message.entries
+        if self._node.read_only_mode.reason:
+            entries = list(takewhile(lambda one: not (one.records and is_same_term(one.ballot, message.term)), entries))
+        self._store.accept(tail, message.previous, entries)
         if not is_same_term(tail.last, message.term):
             raise PeerError("a leader's entries do not end in its own term")
         tail.stable = max(tail.stable, min(message.stable, tail.last.step))
@@ -65,7 +69,10 @@ class Follower:
 
     def _acknowledge(self, member: int, message: Accept, tail: Tail, last: Ballot) -> None:
         synced, applied = (tail.synced.step, tail.synced_applied) if is_same_term(tail.synced, last) else (0, 0)
-        answer = Accepted(message.ring_version, tail.voters, message.term, message.serial, last, False, synced, applied)
+        version, is_read_only = message.ring_version, bool(self._node.read_only_mode.reason)
+        answer = Accepted(
+            version, tail.voters, message.term, message.serial, last, False, synced, applied, is_read_only
+        )
         self._node.peers.send(member, answer)
 
     def _must_wait(self, message: Accept, tail: Tail) -> bool:

@@ -29,6 +29,7 @@ PREPARE_MS: Final = 100.0
 TAKEOVER_MS: Final = 1_000.0
 """A takeover for which no request waits is given up after this long."""
 _NO_ANSWER: Final = "no majority of the replicas has answered in time"
+_NOT_EVERYWHERE: Final = "conflicts is being changed, and not every replica has answered in time"
 _FATE_UNKNOWN: Final = "the leader of the key's replicas has changed during the write"
 
 
@@ -101,8 +102,7 @@ class Group:
         leader.has_ended = True
         if leader.records or (leader.first and self.tail.stable < self.tail.last.step):
             self._executor.use_new_actors()
-        held = [(one.last, reply) for one in leader.rounds for reply in one.replies]
-        held += [*self._uncopied, *[(NO_BALLOT, reply) for reply in leader.replies]]
+        held = [*self._uncopied, *leader.held()]
         self._uncopied = []
         self._node.load.in_flight -= len(held)
         for ballot, reply in held:
@@ -114,13 +114,20 @@ class Group:
                 self._run_again(reply)
         self.unpark()
 
+    def abandon(self) -> None:
+        """End a group that the ring no longer has. Nobody can tell the fate of its orphans now."""
+        orphans, self._orphans = self._orphans, []
+        fail(self._node, [reply.request for _, reply in orphans], "unknown", _FATE_UNKNOWN)
+        self._node.storage.tails.abandon(self.tail)
+
     def _run_again(self, reply: Reply) -> None:
         node = self._node
         reply.request.begun = False
         node.ports.scheduler.call_soon(lambda: node.queues.resume(reply.key, [reply.request]))
 
-    def unpark(self) -> None:
-        jobs, self.parked = self.parked, []
+    def unpark(self, is_due: Callable[[Job], bool] = lambda job: True) -> None:
+        jobs = [job for job in self.parked if is_due(job)]
+        self.parked = [job for job in self.parked if not is_due(job)]
         for job in jobs:
             self._node.ports.scheduler.call_soon(lambda job=job: self._resume(job))  # type: ignore[misc]
 
@@ -139,16 +146,14 @@ class Group:
             return
         ended = leader.advance()
         self.on_stable()
-        if copier is not None:
-            copier.go_on()
         leader.raise_floor(self.tail.last.step if copier is None else copier.copied)
         replies = [reply for one in ended for reply in self._answerable(one)]
         if copier is not None:
-            replies += [reply for ballot, reply in self._uncopied if ballot.step <= copier.copied]
-            self._uncopied = [one for one in self._uncopied if one[0].step > copier.copied]
+            replies += self._copied(copier)
+            copier.go_on()
             self._report_if_drained(leader)
         if self.parked and leader.has_room:
-            self.unpark()
+            self.unpark(lambda job: not job.awaits_former_group)
         if replies:
             now_ms = node.ports.clock.monotonic_ms()
             node.load.in_flight -= len(replies)
@@ -168,6 +173,14 @@ class Group:
         if self._uncopied and self.leader is not None and self.tail.stable < ended.last.step:
             self._node.ports.scheduler.call_soon(lambda: self.hurry(self._node.ports.number))
         return ready
+
+    def _copied(self, copier: Copier) -> list[Reply]:
+        replies = [reply for ballot, reply in self._uncopied if ballot.step <= copier.copied]
+        self._uncopied = [one for one in self._uncopied if one[0].step > copier.copied]
+        for reply in replies:
+            if any(key in copier.given_up for key in reply.written):
+                fail(self._node, [reply.request], "unknown", _NOT_EVERYWHERE)
+        return replies
 
     def _report_if_drained(self, leader: Leader) -> None:
         node = self._node
@@ -190,12 +203,16 @@ class Group:
                 self._orphans.append((ballot, reply))
             elif fate is Fate.LOST:
                 self._run_again(reply)
-            elif fate is Fate.DECIDED and bucket.converting and self.tail.floor.step < ballot.step:
-                self._orphans.append((ballot, reply))  # The floor passes it when all replicas have it.
-            elif fate is Fate.DECIDED and bucket.serialised:
+            elif fate is Fate.DECIDED and bucket.serialised and not self._needs_every_replica(ballot, reply.key):
                 self._node.ports.scheduler.call_soon(lambda reply=reply: self._answer_all([reply]))  # type: ignore[misc]
             else:
                 fail(self._node, [reply.request], "unknown", _FATE_UNKNOWN if bucket.serialised else WITH_CONFLICTS)
+
+    def _needs_every_replica(self, ballot: Ballot, key: bytes) -> bool:
+        """True for a write that was made during a change of `conflicts`. The change itself spreads the earlier ones."""
+        view = self._node.view
+        began = view.ring.transition.began if view.ring.transition is not None else view.version
+        return view.bucket_of(key).converting and ballot.ring_version >= began
 
     def _answer_all(self, replies: list[Reply]) -> None:
         """Answer every request, even if a callback raises."""
@@ -224,9 +241,8 @@ class Group:
     def expire(self, now_ms: float) -> bool:
         """Fail the requests whose time is up. Returns True if others are still waiting."""
         node, leader = self._node, self.leader
-        held = [reply for _, reply in self._uncopied]
-        held += [reply for one in (leader.rounds if leader is not None else ()) for reply in one.replies]
-        for reply in held:
+        held = [*self._uncopied, *(() if leader is None else leader.held())]
+        for _, reply in held:
             if reply.request.ends_ms < now_ms and not reply.request.answered:
                 fail(node, [reply.request], "unknown" if reply.written else "unavailable", _NO_ANSWER)
         missing = [voter for voter in self.tail.voters if not node.peers.usable(voter)]
@@ -235,6 +251,7 @@ class Group:
             fail(node, late, "unavailable", lacking_majority(node, missing) if missing else _NO_ANSWER)
         self._orphans = [one for one in self._orphans if not one[1].request.answered]
         self.on_stable()
-        is_waiting = bool(held or self._orphans or self.parked or (leader is not None and leader.replies))
-        self.unpark()
+        is_waiting = bool(held or self._orphans or self.parked)
+        first = self.parked[0] if self.parked else None  # It asks a former group to drain again.
+        self.unpark(lambda job: job is first or all(one.answered for one in job.requests))
         return is_waiting

@@ -68,6 +68,9 @@ class Copier:
         self._is_running = False
         self.copied = 0
         """The last entry that is copied."""
+        self.given_up: set[bytes] = set()
+        """The keys of a converting bucket that the last batch could not copy to every replica. A majority suffices to
+        drop their entries, so one full disk does not stop the whole group."""
 
     def go_on(self) -> None:
         tail = self._leader.tail
@@ -81,14 +84,23 @@ class Copier:
         self._node.ports.scheduler.call_soon(self._on_progress)
 
     async def _copy_all(self, records: dict[bytes, bytes], last: int) -> int:
-        left = list(records.items())
+        left, clock, given_up = list(records.items()), self._node.ports.clock, set()
+        ends_ms = clock.monotonic_ms() + REQUEST_TIMEOUT_DEFAULT_MS
         while left and not self._leader.has_ended:
             chunk, left = left[:FAN_OUT_REQUESTS_MAX], left[FAN_OUT_REQUESTS_MAX:]
             done = await together(Wait(partial(run, self._copy(key, body))) for key, body in chunk)
             if not all(done):
                 left += [one for one, is_copied in zip(chunk, done, strict=True) if not is_copied]
+                if clock.monotonic_ms() > ends_ms:
+                    given_up.update([key for key, _ in left if self._may_give_up(key)])
+                    left = [one for one in left if one[0] not in given_up]
                 await pause(self._node.ports, _RETRY_MS)
+        self.given_up = given_up
         return last
+
+    def _may_give_up(self, key: bytes) -> bool:
+        bucket = self._node.view.bucket_of(key)
+        return bucket.converting and not bucket.placement_of(key).sides
 
     async def _copy(self, key: bytes, body: bytes) -> bool:
         node = self._node

@@ -62,7 +62,7 @@ class KeyWrite:
         if value.record is None or not (value.changed or not is_group_ballot(held.ballot)):
             return False
         self.changes_pending = value.pending != pending_of(held.register)
-        if self.changes_pending and node.storage.registers.frozen:
+        if (self.changes_pending or trace) and node.storage.registers.frozen:
             raise Overloaded("a transaction on this key waits for a backup to begin", 100)
         self._register, body = encoded(node.view, self.key, self._base, value, value.record, ballot, trace)
         if is_too_large(body, value):

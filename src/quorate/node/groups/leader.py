@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.limits import MIB
-from quorate.node.consensus.register_types import Ballot
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.groups.messages import Accept, Accepted, Entry, Prepare, Promise
@@ -31,6 +31,10 @@ EAGER_MS: Final = 1_000.0
 """For this long after a follower has sent a transaction, it gets each entry at once, as its next one reads them."""
 TAIL_BYTES_MAX: Final = 16 * MIB
 """Requests wait while a tail is larger. With one more record, a whole tail still fits into one message."""
+UNAPPLIED_KEYS_MAX: Final = 2_048
+"""Requests also wait while this many keys are not applied, because a voter applies them without a pause."""
+READ_ONLY_MS: Final = 1_000.0
+"""For this long after a follower has said that its disk is full, it is sent no new records."""
 
 
 class Reply:
@@ -44,12 +48,11 @@ class Reply:
 
 
 class Round:
-    """The replies that wait for the `Accept` numbered `serial`, and for a majority to sync the entry `sync_up_to`."""
+    """The replies that wait for the `Accept` numbered `serial`, which ends with the entry `last`."""
 
-    def __init__(self, serial: int, last: Ballot, sync_up_to: int, replies: list[Reply], began_ms: float) -> None:
+    def __init__(self, serial: int, last: Ballot, replies: list[Reply], began_ms: float) -> None:
         self.serial = serial
         self.last = last
-        self.sync_up_to = sync_up_to
         self.replies = replies
         self.began_ms = began_ms
 
@@ -67,7 +70,8 @@ class _Follower:
         self.refusals = 0
         self.wanted = 0
         """The follower's readers wait until it learns that this entry is stable."""
-        self.eager_until_ms = 0.0
+        self.eager_until_ms = self.read_only_until_ms = 0.0
+        self.asked_to_sync = 0
 
 
 class Leader:
@@ -88,15 +92,20 @@ class Leader:
         self.has_ended = False
         self.records: dict[bytes, bytes] = {}
         """The records of the next entry."""
-        self.replies: list[Reply] = []
-        self.rounds: deque[Round] = deque()
+        self._replies: list[Reply] = []
+        self._synced_replies: list[Reply] = []
+        self._rounds: deque[Round] = deque()
+        self._synced_rounds: deque[Round] = deque()
+        """Replies that need a sync wait apart, so that a slow disk delays no others."""
+        self._unsynced_keys: dict[bytes, int] = {}
+        """The keys whose latest record must be synced before anyone sees it, with the number of its entry."""
         self._records_bytes = 0
-        self._needs_sync = self._has_transaction = self._syncs_replies = self._is_open = False
+        self._needs_sync = self._has_transaction = self._is_open = False
         self._origin = 0
         self._pushes: dict[int, list[PagesPush]] = {}
         """For each entry, its new pages of large collections. They are sent ahead of it."""
         self._serial = self._sync_up_to = self._synced_by_majority = self._own_sync = 0
-        self._checkpoint_ms = self._tick_ms = 0.0
+        self._checkpoint_ms = self._tick_ms = self._read_only_until_ms = 0.0
 
     # --- takeover ---
 
@@ -139,6 +148,10 @@ class Leader:
         peers = self._node.peers
         return 1 + sum([peers.connected(follower.number) for follower in self._followers]) >= self.majority
 
+    def reaches_all(self) -> bool:
+        peers = self._node.peers
+        return all(peers.connected(follower.number) for follower in self._followers)
+
     # --- the next entry ---
 
     @property
@@ -148,7 +161,18 @@ class Leader:
 
     @property
     def has_room(self) -> bool:
-        return self.first > 0 and self.tail.size_bytes + self._records_bytes < TAIL_BYTES_MAX
+        if not self.first or len(self.tail.recent) + len(self.records) >= UNAPPLIED_KEYS_MAX:
+            return False
+        return self.tail.size_bytes + self._records_bytes < TAIL_BYTES_MAX
+
+    def read_only_voters(self) -> list[int]:
+        """The followers with full disks, if the others are too few to accept a write."""
+        if not self._read_only_until_ms:
+            return []
+        now_ms, peers = self._node.ports.clock.monotonic_ms(), self._node.peers
+        full = [one.number for one in self._followers if one.read_only_until_ms > now_ms]
+        others = [one for one in self._followers if one.number not in full and peers.connected(one.number)]
+        return full if 1 + len(others) < self.majority else []
 
     def write(self, key: bytes, body: bytes, push: PagesPush | None, needs_sync: bool, in_transaction: bool) -> None:
         self.records[key] = body
@@ -158,17 +182,31 @@ class Leader:
         if push is not None:
             self._pushes.setdefault(self.tail.last.step + 1, []).append(push)
 
+    def awaits_sync(self, key: bytes) -> bool:
+        """True if a reply that depends on `key` must wait for a sync."""
+        return self._synced_by_majority < max(self.first, self._unsynced_keys.get(key, 0))
+
     def hold(self, reply: Reply, synced: bool, origin: int) -> None:
         """Hold a reply until the next round ends. With `synced`, a majority must also sync all entries so far.
 
         `origin` is the member that has forwarded the request, or 0. It gets the entry first.
         """
-        self.replies.append(reply)
-        self._syncs_replies |= synced
+        if synced:
+            self._synced_replies.append(reply)
+            for key in reply.written:
+                self._unsynced_keys[key] = self.tail.last.step + 1
+        else:
+            self._replies.append(reply)
         self._origin = origin or self._origin
         if not self._is_open:
             self._is_open = True
             self._node.ports.scheduler.call_soon(self._seal)
+
+    def held(self) -> list[tuple[Ballot, Reply]]:
+        """All replies that wait, each with the last entry of its round, or `NO_BALLOT` if that has not begun."""
+        rounds = [*self._rounds, *self._synced_rounds]
+        found = [(one.last, reply) for one in rounds for reply in one.replies]
+        return found + [(NO_BALLOT, reply) for reply in [*self._replies, *self._synced_replies]]
 
     def keep_current(self, member: int) -> None:
         for follower in self._followers:
@@ -190,12 +228,14 @@ class Leader:
             if not tail.entries:
                 self._checkpoint_ms = now_ms + CHECKPOINT_MS
             self._store.append(tail, Entry(self.ballot, self.records, self._needs_sync, self._has_transaction))
-        if self._syncs_replies:
+        if self._replies:
+            self._rounds.append(Round(self._serial + 1, tail.last, self._replies, now_ms))
+        if self._synced_replies:
             self._sync_up_to = tail.last.step
-        self.rounds.append(Round(self._serial + 1, tail.last, self._sync_up_to, self.replies, now_ms))
+            self._synced_rounds.append(Round(self._serial + 1, tail.last, self._synced_replies, now_ms))
         written, registers = self.records, self._node.storage.registers
-        self.records, self.replies, self._records_bytes = {}, [], 0
-        self._needs_sync = self._has_transaction = self._syncs_replies = self._is_open = False
+        self.records, self._replies, self._synced_replies, self._records_bytes = {}, [], [], 0
+        self._needs_sync = self._has_transaction = self._is_open = False
         self._replicate(self._fastest())
         for key in written if registers.watched else ():
             if key in registers.watched:
@@ -204,10 +244,12 @@ class Leader:
     def _fastest(self) -> list[_Follower]:
         """The followers that complete a majority soonest."""
         peers, origin, self._origin = self._node.peers, self._origin, 0
-        ranked = sorted(
-            self._followers, key=lambda one: (peers.usable(one.number), one.number == origin, one.serial), reverse=True
-        )
-        return ranked[: self.majority - 1]
+        now_ms = self._node.ports.clock.monotonic_ms()
+
+        def rank(one: _Follower) -> tuple[bool, bool, int]:
+            return peers.usable(one.number) and one.read_only_until_ms < now_ms, one.number == origin, one.serial
+
+        return sorted(self._followers, key=rank, reverse=True)[: self.majority - 1]
 
     # --- replication ---
 
@@ -243,6 +285,9 @@ class Leader:
             return
         after = max(follower.sent, tail.floor.step)
         entries = tail.after(after)
+        if follower.read_only_until_ms > now_ms:
+            entries = entries[: max(0, self.first - after)]
+        syncs = applies or (syncs and follower.asked_to_sync < self._sync_up_to)
         for entry in entries if self._pushes else ():
             for push in self._pushes.get(entry.ballot.step, ()):
                 node.peers.send(follower.number, push)
@@ -251,7 +296,8 @@ class Leader:
             version, tail.voters, self.term, self._serial, previous, entries, tail.floor, tail.stable, syncs, applies
         )
         if node.peers.send(follower.number, message):
-            follower.sent, follower.sent_serial, follower.sent_ms = tail.last.step, self._serial, now_ms
+            follower.sent, follower.sent_serial, follower.sent_ms = after + len(entries), self._serial, now_ms
+            follower.asked_to_sync = follower.sent if syncs else follower.asked_to_sync
             follower.sent_stable, follower.sent_floor = tail.stable, tail.floor.step
 
     def on_accepted(self, member: int, message: Accepted) -> None:
@@ -265,12 +311,20 @@ class Leader:
                 )
                 follower.synced = max(follower.synced, message.synced)
                 follower.applied, follower.refusals = max(follower.applied, message.applied), 0
+                if message.is_read_only:
+                    self._note_read_only(follower)
                 self._on_progress()
             elif message.serial >= follower.restarted_serial:
                 follower.sent = message.last.step if self.tail.has(message.last) else 0
                 self._serial = follower.restarted_serial = self._serial + 1
-                follower.refusals += 1
+                follower.refusals, follower.asked_to_sync = follower.refusals + 1, 0
                 self._send(follower, self._synced_by_majority < self._sync_up_to, False)
+
+    def _note_read_only(self, follower: _Follower) -> None:
+        now_ms = self._node.ports.clock.monotonic_ms()
+        if follower.read_only_until_ms < now_ms:
+            self._read_only_until_ms = follower.read_only_until_ms = now_ms + READ_ONLY_MS
+        follower.sent, follower.asked_to_sync = follower.end, 0
 
     def hurry(self, member: int) -> None:
         """Make all entries stable as soon as possible, because readers on `member` wait for them."""
@@ -304,8 +358,9 @@ class Leader:
             if follower.sent_stable < follower.wanted <= tail.stable:
                 self._send(follower, False, False)
         serial, ended = self._reached(self._serial, [one.serial for one in followers]), []
-        while self.rounds and self.rounds[0].serial <= serial and self.rounds[0].sync_up_to <= synced:
-            ended.append(self.rounds.popleft())
+        for rounds, reached in ((self._rounds, decided), (self._synced_rounds, min(decided, synced))):
+            while rounds and rounds[0].serial <= serial and rounds[0].last.step <= reached:
+                ended.append(rounds.popleft())
         return ended
 
     # --- checkpoints and timers ---
@@ -325,6 +380,8 @@ class Leader:
     def checkpoint(self) -> None:
         self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_MS
         self._serial += 1
+        synced = self._synced_by_majority
+        self._unsynced_keys = {key: number for key, number in self._unsynced_keys.items() if number > synced}
         for follower in self._followers:
             self._send(follower, True, True)
         self._store.apply(self.tail, self.tail.stable)
@@ -343,21 +400,23 @@ class Leader:
             return
         tail, peers, now_ms = self.tail, self._node.peers, self._node.ports.clock.monotonic_ms()
         self._tick_ms = 0.0
-        is_large = 4 * tail.size_bytes > TAIL_BYTES_MAX and self._own_sync <= tail.synced.step
-        if tail.entries and (now_ms >= self._checkpoint_ms or is_large):
+        is_large = 4 * tail.size_bytes > TAIL_BYTES_MAX or 2 * len(tail.recent) > UNAPPLIED_KEYS_MAX
+        if tail.entries and (now_ms >= self._checkpoint_ms or (is_large and self._own_sync <= tail.synced.step)):
             self.checkpoint()
-        is_late = bool(self.rounds) and now_ms - self.rounds[0].began_ms >= LAZY_MS
-        is_waiting = False
+        waiting = [rounds for rounds in (self._rounds, self._synced_rounds) if rounds]
+        is_late = any(now_ms - rounds[0].began_ms >= LAZY_MS for rounds in waiting)
+        serial, is_waiting = max([rounds[-1].serial for rounds in waiting], default=0), False
         for one in self._followers:
-            is_behind = one.sent < tail.last.step or (one.sent_floor < tail.floor.step and not tail.entries)
+            is_behind = one.sent < tail.last.step and one.read_only_until_ms < now_ms
+            is_behind |= one.sent_floor < tail.floor.step and not tail.entries
             owes_answer = one.serial < one.sent_serial
-            is_overdue = (owes_answer or is_late) and now_ms - one.sent_ms >= RESEND_MS + peers.patience_ms(
-                [one.number]
-            )
-            if is_behind or is_overdue or (is_late and one.sent_serial < self.rounds[-1].serial):
-                self._send(one, is_late and self._synced_by_majority < self._sync_up_to, False)
+            if (owes_answer or is_late) and now_ms - one.sent_ms >= RESEND_MS + peers.patience_ms([one.number]):
+                is_behind, one.asked_to_sync = True, 0
+            syncs = is_late and max(self._synced_by_majority, one.asked_to_sync) < self._sync_up_to
+            if is_behind or (is_late and one.sent_serial < serial) or (syncs and one.read_only_until_ms < now_ms):
+                self._send(one, syncs, False)
             is_waiting |= (is_behind or owes_answer) and peers.usable(one.number)
-        if self.rounds or is_large:
+        if waiting or is_large:
             self._tick_within(LAZY_MS)
         elif tail.entries:
             self._tick_within(max(LAZY_MS, self._checkpoint_ms - now_ms))

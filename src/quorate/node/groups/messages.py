@@ -112,6 +112,8 @@ class Accepted(GroupMessage, frozen=True, tag=203):
     """The last entry of this term on the voter's synced disk."""
     applied: Count = 0
     """The last entry whose records are on the voter's synced disk."""
+    is_read_only: bool = False
+    """True if the voter's disk is full. It helps to decide earlier terms' entries, but takes no new records."""
 
     is_light = True
 

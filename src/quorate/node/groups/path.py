@@ -9,7 +9,7 @@ A get needs no leader if a majority stores the same record, and none of them has
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import split_storage_key
@@ -95,7 +95,8 @@ class GroupPath(ConsensusPath):
             put.reply(self._cannot_serve(put))
             return
         # Only one node may repeat a write, or an attempt could outlive the refusal of a later one.
-        is_relayed = put.is_forwarded and request_of(put).delivery is not None
+        delivery = request_of(put).delivery
+        is_relayed = delivery is not None and (put.is_forwarded or delivery.member != self.ports.number)
         self._number(put)
         forward = _PutForward(self, put, *self._targets(put), is_relayed)
         forward.start(self._put_as_fallback, self._relay_again if is_relayed else self.restart_put)
@@ -152,3 +153,6 @@ class _GetForward(ForwardOperation):
     def _should_take_over(self, is_last_third: bool) -> bool:
         detector = self.parts.peers.detector
         return self._may_lead and (is_last_third or self.target in detector.silent or self.target in detector.suspects)
+
+    def _reply_to_repeat(self) -> Callable[[Any], None]:
+        return self.reply  # An earlier attempt at a get leaves nothing unknown.

@@ -65,6 +65,7 @@ class Groups:
         self._is_looking = False
         self._store.on_awaited = self._on_awaited
         self._store.on_gap = lambda tail: self.loads.forget()
+        self._store.on_forgot = self.start
         self._store.on_applied = self._send_to_regions
         handlers: dict[type, Callable[[int, Any, Group, float], None]] = {
             Prepare: self._on_prepare,
@@ -95,9 +96,9 @@ class Groups:
         return group
 
     def takes_part(self) -> bool:
-        """True if this node may vote: it serves, can write, and has forgotten no vote under its present ring."""
+        """True if this node serves, and has forgotten no vote under its present ring."""
         node = self._node
-        return node.view.serves and not node.read_only_mode.reason and not node.storage.registers.has_forgotten()
+        return node.view.serves and not node.read_only_mode.broken and not node.storage.registers.has_forgotten()
 
     def known_leader(self, voters: tuple[int, ...]) -> int:
         """The leader that this node follows, which may be itself. 0 if it knows none, or cannot reach that one."""
@@ -175,6 +176,9 @@ class Groups:
 
     def serve(self, job: Job) -> None:
         """Run a job's requests, or pass them on. Even a bug must release the key, or later requests would wait."""
+        load = self._node.load
+        load.in_flight -= job.is_paused
+        job.is_paused = job.awaits_former_group = False
         try:
             is_done = self._serve(job)
         except Exception:
@@ -183,6 +187,9 @@ class Groups:
             raise
         if is_done:
             job.done(job.key)
+        else:
+            job.is_paused = True
+            load.in_flight += 1
 
     def _serve(self, job: Job) -> bool:
         node, view, key = self._node, self._view, job.key
@@ -190,6 +197,10 @@ class Groups:
         bucket = view.bucket_of(key)
         placement = bucket.placement_of(key)
         voters = self.voters_of(placement)
+        if why := node.read_only_mode.reason:  # It still leads reads, as the other disks may be full too.
+            writes = [one for one in job.requests if isinstance(one.request, PutRequest)]
+            fail(node, writes, "unavailable", f"this node is read-only: {why}")
+            job.requests = [one for one in job.requests if not one.answered]
         if not job.requests:
             return True
         if not bucket.serialised:
@@ -207,7 +218,8 @@ class Groups:
         self._look_soon()
         while job.requests:
             leader = group.leader
-            if leader is None or not leader.has_room or (placement.sides and not self._has_inherited(placement)):
+            job.awaits_former_group = bool(placement.sides) and not self._has_inherited(placement)
+            if leader is None or not leader.has_room or job.awaits_former_group:
                 group.parked.append(job)
                 return False
             if not self._executor.step(leader, job):
@@ -304,8 +316,10 @@ class Groups:
     def start(self) -> None:
         self._look_soon()
 
+    def on_connected(self) -> None:
+        self.loads.forget()  # A restore writes past the leader, which may have missed that meanwhile.
+
     def on_disconnected(self, member: int) -> None:
-        self.loads.forget()  # A restore writes past the leader, which may have missed that now.
         for group in list(self.groups.values()):
             if group.leader is not None and not group.leader.is_connected():
                 group.step_down()
@@ -325,13 +339,14 @@ class Groups:
         if not is_urgent and now_ms < self._hurried_ms.get(voters, -LOOK_MS) + LOOK_MS / 2:
             return
         self._hurried_ms[voters] = now_ms
-        route = self.route(voters)
+        own = node.ports.number
+        route = self.route(voters) or [voter for voter in in_leader_order(voters) if node.peers.connected(voter)]
         # A node that is no voter cannot know who leads, so it asks them all.
-        for member in route[:1] if node.ports.number in route else route:
-            if member == node.ports.number:
-                self._group(voters).hurry(member)
-            else:
+        for member in route[:1] if own in voters and self.takes_part() else route:
+            if member != own:
                 node.peers.send(member, Hurry(self._version, voters))
+            elif self.takes_part():
+                self._group(voters).hurry(own)
 
     def _look_soon(self) -> None:
         if not self._is_looking and self._view.level >= GROUPS_LEVEL and (self._view.has_registers or self._store.busy):
@@ -357,7 +372,7 @@ class Groups:
             if self._store.is_awaited(tail):
                 self._hurry(tail.voters)
         elif self._view.ring.transition is None and tail.voters not in self._own_groups(False):
-            self._store.abandon(tail)
+            group.abandon()
         elif silent_ms > 2 * SILENT_MS and (self._store.is_awaited(tail) or self.known_leader(tail.voters)):
             group.hurry(own)  # The leader does not answer, so take over.
         else:
@@ -400,6 +415,8 @@ class Groups:
             if node.ports.number not in message.voters or list(message.voters) != sorted(set(message.voters)):
                 raise PeerError(f"a peer named {message.voters} as a group of this node")
             group = self._group(message.voters)
+        if member not in message.voters and not isinstance(message, Hurry):
+            raise PeerError(f"member {member} is no voter of {message.voters}")
         if self.takes_part():
             handle(member, message, group, age_ms)
 

@@ -64,7 +64,18 @@ class Tail:
     def has(self, ballot: Ballot) -> bool:
         """True if this tail has the entry `ballot`. A dropped entry is decided, so every leader's matches it."""
         number = ballot.step
-        return number < self.floor.step or (number <= self.last.step and self.ballot_at(number) == ballot)
+        if number < self.floor.step:
+            return ballot < self.floor
+        return number <= self.last.step and self.ballot_at(number) == ballot
+
+    def contradicts(self, ballot: Ballot) -> bool:
+        """True if a dropped entry was not decided after all: the group was abandoned, and now exists again."""
+        return ballot.step <= self.floor.step and not self.has(ballot)
+
+    def clear(self) -> None:
+        """Number the entries anew. The tail must be empty."""
+        self.floor = self.last = self.synced = NO_BALLOT
+        self.applied = self.stable = self.synced_applied = 0
 
     def append(self, entry: Entry) -> None:
         self.entries.append(entry)

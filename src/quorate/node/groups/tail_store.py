@@ -75,6 +75,7 @@ class TailStore:
         """Called when a tail skips entries that this node never applied."""
         self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
         """Called with each record that is applied, if the cluster has several regions."""
+        self.on_forgot: Callable[[], None] = lambda: None
         self._load()
 
     def _load(self) -> None:
@@ -111,10 +112,18 @@ class TailStore:
         """False if this node may have lost entries of `tail`, and has accepted no leader's whole tail since."""
         return not self.forgot or tail.last.ring_version > self.forgot
 
+    def may_lack(self, key: bytes) -> bool:
+        """True if this node may have lost a write of `key` that is still only in the other voters' tails."""
+        placement = self._view.placement_of(key)
+        if not placement.coordinates or not self._view.bucket_of(key).serialised:
+            return False
+        return not self.remembers(self.of(tuple(sorted(placement.read_replicas))))
+
     def set_forgot(self, version: int) -> None:
         """Raises `StorageError`."""
         self._ports.engine.write([(Space.META, FORGOT_KEY, sealed(_encode(version)) if version else None)])
         self.forgot = version
+        self.on_forgot()
 
     # --- changes ---
 
@@ -132,6 +141,9 @@ class TailStore:
 
     def accept(self, tail: Tail, previous: Ballot, entries: list[Entry]) -> None:
         """Make `entries` follow `previous`. If the tail lacks that entry, it must be the leader's floor."""
+        if any(map(tail.contradicts, [previous, *[entry.ballot for entry in entries]])):
+            self._drop_up_to(tail, tail.last)
+            tail.clear()
         if not tail.has(previous):
             self.apply(tail, tail.known_decided(previous))
             self._cut_after(tail, min(tail.applied, previous.step))
@@ -155,8 +167,14 @@ class TailStore:
             self._drop_up_to(tail, floor)
 
     def abandon(self, tail: Tail) -> None:
-        """Drop all entries of a group that no longer exists. Its successors have the decided ones."""
-        self.apply(tail, tail.stable)
+        """Drop all entries of a group that no longer exists. Its successors have the decided ones.
+
+        A node that was removed as lost keeps its last writes of single keys, and hands them over with its records.
+        """
+        last = tail.stable
+        while not self._view.is_member and last < tail.last.step and not tail.entry(last + 1).has_transaction:
+            last += 1
+        self.apply(tail, tail.last.step if len(tail.voters) == 1 else last)
         self._drop_up_to(tail, tail.last)
         self.wake_readers()
 

@@ -285,10 +285,10 @@ class Inspection:
         others = [number for number in members if number != self._ports.number]
         timeout_ms += int(self._peers.patience_ms(others))
         gather = GatherOperation(self._peers, timeout_ms, done)
-        if placement.stores:
-            gather.answers[self._ports.number] = self._read_local(stored_key)
         question: PeerMessage = Read(gather.id, timeout_ms, self._view.version, stored_key, True)
-        gather.send(dict.fromkeys(others, question))
+        own = self._ports.number
+        gather.send(dict.fromkeys([*others, own] if placement.stores else others, question))
+        self._storage.tails.when_key_applied(stored_key, lambda _: gather.on_reply(own, self._read_local(stored_key)))
 
     def _read_local(self, stored_key: bytes) -> ReadReply:
         try:

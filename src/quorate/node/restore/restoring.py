@@ -23,6 +23,7 @@ import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, canonical_name, slot_of_name, storage_key
 from quorate.base.limits import (
     BLOCK_RECORDS_MAX,
@@ -102,6 +103,8 @@ class Restoring:
         """Report whether this node's copy of `bucket`, or of all buckets, is empty. Tombstones count as content."""
         if not self._serves():
             return self._refusal()
+        if not await self._storage.tails.applied(bucket or ALL_BUCKETS):
+            return Admin({"empty": False, **self._bucket_states()})
         try:
             found = await (self._holds_bucket(bucket) if bucket else self._holds_anything())
         except StorageError as error:
@@ -291,7 +294,7 @@ class Restoring:
         not_new = {key for keys in found.values() for key in keys}
         stored: list[bool] = []
         for (_, placement), group in groups.items():
-            stored += [group[0].is_on_enough(list(found))] * len(group)
+            stored += [self._is_stored(group[0], list(found))] * len(group)
             is_missed = not all(member in found for member in placement.write_replicas)
             for write in group:
                 write.is_missed, write.is_new = is_missed, not is_missed and write.key not in not_new
@@ -350,7 +353,13 @@ class Restoring:
         local: list[Wait[Any]] = [self._streamer.store_here(key, body, bucket)] if placement.stores else []
         *here, stored_by = await together([*local, sent])
         self._cross_region.send(key, body, bucket.flags, placement)
-        return write.is_on_enough([*stored_by, self._ports.number] if any(here) else stored_by)
+        return self._is_stored(write, [*stored_by, self._ports.number] if any(here) else stored_by)
+
+    def _is_stored(self, write: _Restored, members: Sequence[int]) -> bool:
+        """True if `members` are enough. A `conflicts=none` key needs each usable replica, as any may be its leader."""
+        missed = [member for member in write.placement.write_replicas if member not in members]
+        may_miss_leader = write.bucket.serialised and self._view.level >= GROUPS_LEVEL
+        return write.is_on_enough(members) and not (may_miss_leader and any(map(self._peers.usable, missed)))
 
     def _serves(self) -> bool:
         return not self._read_only_mode.reason and self._view.serves

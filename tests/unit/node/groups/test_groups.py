@@ -8,12 +8,16 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.base.failure import Failure
+from quorate.base.options import NodeOptions
+from quorate.base.read_only import Cause
 from quorate.compat.per_key.messages import RegisterAccept
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.groups.messages import Accept, Accepted, LoadAsk, Prepare
+from quorate.node.groups.messages import Accept, Accepted, LoadAsk, Prepare, Promise
+from quorate.node.requests import PutRequest
 from quorate.node.store import MembershipChange
 from tests.planted_bugs import caught
+from tests.unit.bucket_commands import records_of, restore
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 GROUP = (1, 2, 3)
@@ -117,6 +121,135 @@ def test_status_names_the_leaders():
     report = GroupCluster().nodes[1].report()
     assert report["groups"] == {"leading": ["n1 n2 n3"], "tail_bytes": 0}
     assert report["counters"]["group_takeovers"] == 1
+
+
+def fill_disks(cluster, *numbers):
+    for number in numbers:
+        cluster.nodes[number].disk_watch.stop()
+        cluster.nodes[number].read_only_mode.enter(Cause.RESERVE_USED, "the disk is full")
+
+
+def test_a_voter_that_has_lost_power_recovers_without_any_request():
+    cluster = GroupCluster()
+    cluster.kill(2)
+    cluster.engines[2].lose_power()
+    cluster.come_back(2)
+    cluster.world.run(15_000)
+    cluster.kill(1)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+
+
+def test_full_disks_serve_the_last_writes_and_refuse_new_ones():
+    cluster = GroupCluster()
+    assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
+    fill_disks(cluster, 2, 3)
+    cluster.world.run(300)
+    assert str(cluster.client(1).call("SET", "b:other", 1)).startswith("UNAVAILABLE")
+    fill_disks(cluster, 1)
+    cluster.world.run(2_000)
+    assert cluster.client(2).call("GET", "b:new") == b"1" and b"b:new" in cluster.client(2).call("KEYS", "b:*")
+
+
+def test_a_node_can_join_voters_whose_disks_are_full():
+    cluster = GroupCluster()
+    fill_disks(cluster, 1, 2)
+    cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
+    cluster.run_until(cluster.steady, 40_000)
+    assert cluster.values_at(4) == [b"0", b"0"]
+
+
+def test_a_slow_sync_delays_only_the_keys_of_its_transaction():
+    cluster = GroupCluster()
+    for engine in cluster.engines.values():
+        engine.held_syncs = []
+    waiting = [cluster.client(1), cluster.client(2)]
+    waiting[0].send_multi(TRANSFER)
+    cluster.world.run(20)
+    waiting[1].send(["GET", "c:y"])
+    assert cluster.client(1).call("SET", "d:other", 2) == b"OK" and cluster.client(2).call("GET", "d:other") == b"2"
+    assert not any(client.has_reply() for client in waiting)
+
+
+def test_requests_that_wait_for_a_takeover_count_towards_the_limit():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: isinstance(message, Prepare)
+    cluster.kill(1)
+    cluster.kill(3)
+    cluster.come_back(1)
+    for number in range(20):
+        cluster.nodes[1].put(PutRequest(b"b", b"k%d" % number, b"v"), lambda result: None)
+    assert cluster.nodes[1].load.in_flight == 20
+    cluster.world.run(2_000)
+    assert cluster.nodes[1].load.in_flight == 0
+
+
+@pytest.mark.parametrize("heals", [False, True])
+def test_a_leader_sees_a_restore_that_it_has_missed(heals):
+    cluster = GroupCluster()
+    backed_up = GroupCluster()
+    backed_up.client(1).call("SET", "b:n", 100)
+    backed_up.world.run(500)
+    cluster.cut(1, 2)
+    cluster.world.run(15_000)
+    assert cluster.client(1).call("SET", "b:x", 1) == b"OK"
+    records = [record for record in records_of(backed_up) if record[1] == b"n"]
+    assert restore(cluster, records, 2).document["restored"] == 1
+    if heals:
+        cluster.heal()
+        cluster.world.run(5)
+    assert cluster.client(1).call("INCR", "b:n") == 101
+
+
+def test_a_voter_that_lacks_its_tail_counts_in_no_read():
+    cluster = GroupCluster()
+    cluster.cut(2, 3)
+    cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
+    assert cluster.client(1).call("SET", "b:x", 7) == b"OK"
+    cluster.wipe(1)
+    cluster.drops = lambda sender, target, message: sender == 2 and isinstance(message, Promise | Prepare)
+    cluster.world.run(1_030)
+    cluster.come_back(1)
+    for _ in range(3):
+        cluster.world.run(4_000)
+        assert cluster.client(3).call("GET", "b:x") != b"0"
+
+
+def test_an_orphan_of_an_abandoned_group_is_not_acknowledged():
+    cluster = GroupCluster(4, options=NodeOptions(request_timeout_ms=5_000))
+    voters, view = (2, 3, 4), cluster.nodes[1].view
+    keys = [b"k%d" % number for number in range(200)]
+    places = {key: cluster.nodes[1].coordinator.place(view.bucket(b"b"), b"b", key)[1] for key in keys}
+    key = b"b:" + next(key for key, place in places.items() if tuple(sorted(place.read_replicas)) == voters)
+    cluster.begin(1, MembershipChange("leave", "n4"))
+    cluster.run_until(lambda: cluster.stage(2) == Stage.READ_OLD)
+    assert cluster.client(2).call("SET", key, "old") == b"OK"
+    leader = cluster.nodes[2].groups.known_leader(voters)
+    cluster.drops = lambda *route: leader in route[:2] and getattr(route[2], "voters", None) == voters
+    client = cluster.client(leader)
+    client.send(["SET", key, "new"])
+    cluster.run_until(lambda: cluster.stage(1) == Stage.READ_NEW)
+    cluster.isolate(leader)
+    cluster.run_until(lambda: cluster.stage(1) is None)
+    cluster.heal()
+    assert isinstance(client.reply(), ReplyError)
+
+
+def test_a_voter_follows_a_group_that_it_had_abandoned():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept)
+    for number in range(3):
+        cluster.client(1).send(["SET", f"b:undecided{number}", 1])
+        cluster.world.run(5)
+    group = cluster.nodes[1].groups.groups[GROUP]
+    group.step_down()
+    group.abandon()
+    cluster.isolate(1)
+    cluster.drops = lambda sender, target, message: False
+    assert cluster.client(2).call("INCR", "b:x") == 1
+    cluster.heal()
+    cluster.kill(3)
+    cluster.world.run(300)
+    assert cluster.client(2).call("INCR", "b:x") == 2
 
 
 def a_deposed_leader_decides_nothing():
