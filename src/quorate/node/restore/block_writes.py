@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -87,7 +87,7 @@ class BlockWrites:
         self._transfers.count_bytes(len(message.body))
         self._store(message, block, age_ms, partial(self._ports.transport.send, member))
 
-    def _store(self, request: WriteBlock, block: Block, age_ms: float, reply: Callable[[BlockReply], object]) -> None:
+    def _store(self, request: WriteBlock, block: Block, age_ms: float, reply: Callable[[BlockReply], Any]) -> None:
         if self._waiting >= BLOCKS_WAITING_MAX:
             reply(BlockReply(request.id, Status.OVERLOADED))
         else:
