@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.keyspace import bucket_of_storage_key
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
@@ -203,14 +204,17 @@ class Group:
                 self._orphans.append((ballot, reply))
             elif fate is Fate.LOST:
                 self._run_again(reply)
-            elif fate is Fate.DECIDED and bucket.serialised and not self._needs_every_replica(ballot, reply.key):
+            elif fate is Fate.DECIDED and bucket.serialised and not self._may_not_last(ballot, reply.key):
                 self._node.ports.scheduler.call_soon(lambda reply=reply: self._answer_all([reply]))  # type: ignore[misc]
             else:
                 fail(self._node, [reply.request], "unknown", _FATE_UNKNOWN if bucket.serialised else WITH_CONFLICTS)
 
-    def _needs_every_replica(self, ballot: Ballot, key: bytes) -> bool:
-        """True for a write that was made during a change of `conflicts`. The change itself spreads the earlier ones."""
+    def _may_not_last(self, ballot: Ballot, key: bytes) -> bool:
+        """True if the write's bucket was replaced, perhaps before the write, or if it was made during a change of
+        `conflicts`, and so needs every replica. The change itself spreads the earlier writes."""
         view = self._node.view
+        if view.bucket_epochs.is_retired(bucket_of_storage_key(key)):
+            return True
         began = view.ring.transition.began if view.ring.transition is not None else view.version
         return view.bucket_of(key).converting and ballot.ring_version >= began
 

@@ -234,6 +234,18 @@ def test_an_orphan_of_an_abandoned_group_is_not_acknowledged():
     assert isinstance(client.reply(), ReplyError)
 
 
+def test_an_orphan_in_a_deleted_bucket_is_not_acknowledged():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: target == 1
+    cluster.nodes[2].delete_buckets([b"b"], lambda reply: None, 0)
+    cluster.run_until(lambda: cluster.nodes[2].view.version > cluster.nodes[1].view.version)
+    client = cluster.client(1)
+    client.send(["SET", "b:late", 1])
+    cluster.world.run(5)
+    cluster.drops = lambda sender, target, message: False
+    assert (client.reply() == b"OK") == (cluster.client(2).call("GET", "b:late") == b"1")
+
+
 def test_a_voter_follows_a_group_that_it_had_abandoned():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: isinstance(message, Accept)
