@@ -53,11 +53,7 @@ class FrameReader:
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self._held = bytearray()
-
-    @property
-    def held_bytes(self) -> int:
-        """The number of buffered bytes of an incomplete frame."""
-        return len(self._held)
+        """The start of an incomplete frame."""
 
     def frames(self, chunk: bytes) -> Iterator[tuple[float, Body]]:
         """Yield (sent_ms, body) for each frame that `chunk` completes. Consume all of them before passing the next

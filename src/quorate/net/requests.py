@@ -140,13 +140,10 @@ class RequestTable:
         if number in self.pending:  # Compiled, this is twice as fast as `pop`.
             del self.pending[number]
 
-    def on_disconnected(self, member: int) -> None:
-        self.report_loss(member, list(self.pending))
-
-    def report_loss(self, member: int, numbers: list[int]) -> None:
-        """Call `on_disconnected` of the operations `numbers`."""
+    def on_disconnected(self, member: int, numbers: list[int] | None = None) -> None:
+        """Notify the operations `numbers`, or else all."""
         failure: Exception | None = None
-        for operation in self.operations(numbers):
+        for operation in self.operations(list(self.pending) if numbers is None else numbers):
             try:
                 operation.on_disconnected(member)
             except Exception as error:

@@ -221,7 +221,7 @@ class Batch(IdBlock):
             self.is_awaited = False
             table = self.node.peers.requests
             table.close(self.id)
-            table.report_loss(member, [request.number for request in self.requests])
+            table.on_disconnected(member, [request.number for request in self.requests])
 
     def owed(self) -> Iterable[tuple[int, float]]:
         is_owed = self.is_awaited and not all(request.number for request in self.requests)
