@@ -162,12 +162,12 @@ class RocksDbEngine:
         if self._closed:
             self._refuse()
         joined = WriteBatch(raw_mode=True)
-        put, handles, data_handle = joined.put, self._handles, self._handles[Space.DATA]
+        put, handles = joined.put, self._handles
         for space, key, value in batch:
             if value is None:
                 joined.delete(key, handles[space])
             else:
-                put(key, value, data_handle if space is Space.DATA else handles[space])
+                put(key, value, handles[space])
         try:
             self._commit(joined)
             self._high_water_mark.advance(self._sequence())
