@@ -1,8 +1,8 @@
-"""How long keys without conflicts cannot be written after `kill -9` of the node that coordinates them.
+"""How long keys without conflicts cannot be written after `kill -9` of their leader.
 
     python benchmarks/failover.py [--kills 10] [--keys 10]
 
-Five nodes and a bucket with `conflicts=none`. One Python client writes keys that have the same first replica, each
+Five nodes and a bucket with `conflicts=none`. One Python client writes keys that have the same leader, each
 again as soon as its last write was acknowledged. Then that node is killed. The outage of a key is the longest time
 between two of its acknowledged writes, from the kill until `AFTER_S` later. The node is started again, and the next one
 is killed.
@@ -26,10 +26,11 @@ import quorate.aio
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.dynamo.ring.preference import PreferenceLists
+from quorate.node.groups.service import HAND_BACK_MS, in_leader_order
 
 BUCKET = "locks"
-BEFORE_S, AFTER_S = 1.0, 4.0
-LIMIT_S = 2.0
+BEFORE_S, AFTER_S = 1.0, 2.0
+LIMIT_S = 1.0
 REPLICAS = 3
 
 
@@ -73,6 +74,7 @@ async def measure(nodes: Nodes, kills: int, count: int) -> list[float]:
             outages_s += found_s
             await asyncio.to_thread(nodes.start, victim)
             await asyncio.to_thread(nodes.wait_connected)
+            await asyncio.sleep(HAND_BACK_MS / 1000)
     return outages_s
 
 
@@ -92,13 +94,14 @@ def outage(acks: list[float], from_s: float, until_s: float = 0.0) -> float:
 
 
 def keys_of(nodes: Nodes, number: int, count: int) -> list[str]:
-    """Keys whose first replica is this node."""
+    """Keys whose group this node leads while all are up."""
     ring = nodes.plan.cluster.ring
     preferences, found, tried = PreferenceLists(ring), list[str](), 0
     while len(found) < count:
         tried += 1
         slot = slot_of_name(canonical_name(BUCKET.encode(), b"key%d" % tried))
-        if preferences.of(ring.partition_of_slot(slot), REPLICAS).replicas[0] == number:
+        voters = sorted(preferences.of(ring.partition_of_slot(slot), REPLICAS).replicas)
+        if in_leader_order(tuple(voters))[0] == number:
             found.append(f"key{tried}")
     return found
 

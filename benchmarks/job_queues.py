@@ -1,11 +1,12 @@
-"""How soon a blocked worker has its job, and the jobs a second of Celery and RQ, on Quorate and on Redis.
+"""How soon a blocked worker has its job, and the jobs a second of Celery, RQ and BullMQ, on Quorate and on Redis.
 
-    python benchmarks/job_queues.py [--rounds 3] [--jobs 200] [--wakes 500] [--profile]
+    python benchmarks/job_queues.py [--nodes 3] [--rounds 3] [--jobs 200] [--wakes 500] [--profile] [QUEUE ...]
 
-Three nodes (rocksdb, conflicts=none), and a Redis that syncs its log once a second. On Quorate, each of three workers
-uses another node, and the worker that is timed uses another node than its producer. The servers take turns, so that a
-change in the machine's speed affects both alike. Prints the medians. In each round, RQ runs `--jobs` jobs, and
-Celery five times as many. `--profile` adds a round that shows where the nodes' processor time goes. It needs `perf`.
+A cluster (rocksdb, --as-redis), and a Redis that syncs its log once a second. On Quorate, each of three workers uses
+another node, and the worker that is timed uses another node than its producer. The servers take turns, so that a change
+in the machine's speed affects both alike. Prints the medians. In each round, RQ runs `--jobs` jobs, and the others five
+times as many. BullMQ needs `npm`. `--profile` adds a round that shows where the nodes' processor time goes. It needs
+`perf`.
 """
 
 from __future__ import annotations
@@ -28,9 +29,9 @@ from redis import Connection
 
 sys.path.append(str(Path(__file__).parents[1]))
 
-from tests.foreign.job_queues import PROGRAMS, JobQueue
+from tests.foreign.job_queues import PROGRAMS, JobQueue, bullmq_command
 
-QUEUES = {"Celery": ("celery_jobs.py", 5), "RQ": ("rq_jobs.py", 1)}
+QUEUES = {"Celery": ("celery_jobs.py", 5), "RQ": ("rq_jobs.py", 1), "BullMQ": ("bullmq_jobs.mjs", 5)}
 """Each program, and the factor for its number of jobs."""
 BLOCKS_S = 0.01
 """Time for a pop to begin waiting."""
@@ -77,7 +78,7 @@ def wake_times_ms(ports: list[int], count: int) -> list[float]:
 
 @contextmanager
 def workers(program: str, ports: list[int]) -> Iterator[JobQueue]:
-    command = [sys.executable, str(PROGRAMS / program)]
+    command = [sys.executable, str(PROGRAMS / program)] if program.endswith(".py") else bullmq_command()
     with tempfile.TemporaryDirectory() as folder, closing(JobQueue(command, ports, Path(folder))) as queue:
         queue.warm_up(len(set(ports)))
         yield queue
@@ -102,6 +103,8 @@ def count_jobs(queue: JobQueue, jobs: int) -> int:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("queues", nargs="*", default=list(QUEUES), metavar="QUEUE", help=", ".join(QUEUES))
+    parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--jobs", type=int, default=200)
     parser.add_argument("--wakes", type=int, default=500)
@@ -109,18 +112,18 @@ def main() -> None:
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory() as folder,
-        running(Path(folder) / "cluster", 3) as nodes,
+        running(Path(folder) / "cluster", options.nodes, as_redis=True) as nodes,
         redis_server(Path(folder)) as redis_port,
     ):
-        defaults = ["bucket", "set", "--defaults", "conflicts=none", "--node", nodes.address()]
-        subprocess.run([sys.executable, "-m", "quorate.cli.main", *defaults], check=True, capture_output=True)
+        numbers = range(1, options.nodes + 1)
         quorate = [int(nodes.address(number).rpartition(":")[2]) for number in (1, 2, 3)]
-        pids = [nodes.pid(number) for number in (1, 2, 3)]
+        pids = [nodes.pid(number) for number in numbers]
         servers = {"Quorate": quorate, "Redis": [redis_port] * 3}
         for name, ports in servers.items():
             cuts = statistics.quantiles(wake_times_ms(ports, options.wakes), n=100)
             say(f"{name}: a blocked worker has its job after {cuts[49]:.2f} ms (p99: {cuts[98]:.2f} ms)")
-        for title, (program, factor) in QUEUES.items():
+        for title in options.queues:
+            program, factor = QUEUES[title]
             jobs = factor * options.jobs
             # With one port, the warm-up shows only one worker. The others start while those for Quorate do.
             with workers(program, servers["Redis"]) as on_redis, workers(program, quorate) as on_quorate:
@@ -128,7 +131,7 @@ def main() -> None:
                     (*run_jobs(on_quorate, jobs, pids), run_jobs(on_redis, jobs, [])[0]) for _ in range(options.rounds)
                 ]
                 if options.profile:
-                    addresses = [nodes.address(number) for number in (1, 2, 3)]
+                    addresses = [nodes.address(number) for number in numbers]
                     profile(f"{title}, one job", addresses, pids, partial(count_jobs, on_quorate, jobs))
             ours, job_ms, theirs = map(statistics.median, zip(*rounds, strict=True))
             say(f"{title}: {ours:.0f} jobs/s on Quorate, {theirs:.0f} on Redis ({ours / theirs:.2f})")

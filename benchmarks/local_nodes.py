@@ -28,8 +28,8 @@ FIRST_PORT = int(os.environ.get("BENCHMARK_PORT", "20000"))
 class Nodes:
     """Nodes 1 to `count` on loopback."""
 
-    def __init__(self, path: Path, count: int, engine: Any, grace_s: int | None = None) -> None:
-        self.plan = plan_cluster(path, count, free_base_port(count), engine, grace_s=grace_s)
+    def __init__(self, path: Path, count: int, engine: Any, grace_s: int | None = None, **settings: Any) -> None:
+        self.plan = plan_cluster(path, count, free_base_port(count), engine, grace_s=grace_s, **settings)
         self.members = self.plan.cluster.ring.members
         self.options: list[str] = []
         """More options for `quorate start`."""
@@ -148,9 +148,11 @@ def is_free(port: int) -> bool:
 
 
 @contextmanager
-def running(path: Path, count: int = 5, engine: str = "rocksdb", grace_s: int | None = None) -> Iterator[Nodes]:
-    """A running cluster, taken down at the end."""
-    nodes = Nodes(path, count, engine, grace_s)
+def running(
+    path: Path, count: int = 5, engine: str = "rocksdb", grace_s: int | None = None, **settings: Any
+) -> Iterator[Nodes]:
+    """A running cluster, taken down at the end. `settings` go to `plan_cluster`."""
+    nodes = Nodes(path, count, engine, grace_s, **settings)
     try:
         nodes.start()
         nodes.wait_connected()

@@ -9,15 +9,23 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import shutil
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from tests.foreign.installing import installed
+
 PROGRAMS = Path(__file__).parent / "queues"
 TIMEOUT_S = 90
 _ERROR = re.compile(r"^.*(?:\bERROR\b|\bCRITICAL\b|Error\b|Exception\b|Traceback).*$", re.MULTILINE)
+
+
+def bullmq_command() -> list[str]:
+    folder = installed("bullmq@6.9.0 ioredis@5.11.1", for_node=True)
+    return ["node", str(shutil.copy(PROGRAMS / "bullmq_jobs.mjs", folder))]  # Node.js looks for modules beside it.
 
 
 class JobQueue:

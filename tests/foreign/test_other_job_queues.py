@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.foreign.installing import installed
 from tests.foreign.job_queue_check import check
-from tests.foreign.job_queues import PROGRAMS
+from tests.foreign.job_queues import PROGRAMS, bullmq_command
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
 
 @pytest.mark.needs("npm")
 def test_bullmq(tmp_path: Path) -> None:
-    # Node.js looks for modules beside the program.
-    program = shutil.copy(PROGRAMS / "bullmq_jobs.mjs", installed("bullmq@6.9.0 ioredis@5.11.1", for_node=True))
-    check(tmp_path, ["node", program], "bull:jobs:wait")
+    check(tmp_path, bullmq_command(), "bull:jobs:wait")
 
 
 @pytest.mark.needs("sidekiq")

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import itertools
+import sys
 import threading
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 import redis
 
 import quorate
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from tests.foreign.job_queues import PROGRAMS, JobQueue
 from tests.releases.contents import Contents
+from tests.releases.deployment import PASSWORD
 from tests.releases.installed import CURRENT, PREVIOUS, SECOND
 from tests.settled import eventually
 
@@ -103,6 +108,30 @@ def test_a_rolling_upgrade_and_the_way_back_lose_nothing(nodes):
         writers.check(node)
     contents.check(nodes)
     contents.check_changes(nodes)
+
+
+@pytest.mark.slow
+def test_celery_loses_no_job_in_a_rolling_upgrade(nodes, tmp_path, monkeypatch):
+    def upgrade():
+        for node in NODES:
+            nodes.stop(node)
+            nodes.start(CURRENT, node)
+        nodes.run(CURRENT, "level", "raise", "--yes")
+
+    monkeypatch.setenv("JOBS_PASSWORD", PASSWORD)
+    nodes.found(PREVIOUS, len(NODES))
+    nodes.run(PREVIOUS, "bucket", "set", "--defaults", "conflicts=none", "--yes")
+    command, ports = [sys.executable, PROGRAMS / "celery_jobs.py"], [nodes.port + node for node in NODES]
+    with closing(JobQueue(command, ports, tmp_path)) as queue, ThreadPoolExecutor() as pool:
+        queue.warm_up(len(NODES))
+        upgrading = pool.submit(upgrade)
+        while not upgrading.done():
+            queue.add(5)
+        upgrading.result()
+        queue.add(5)
+        queue.wait_for_jobs()
+        assert nodes.level() == FEATURE_LEVEL_MAX
+        assert {number for number, _ in queue.runs()} >= set(queue.accepted)
 
 
 @pytest.mark.slow

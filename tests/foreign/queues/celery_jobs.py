@@ -7,7 +7,7 @@ from pathlib import Path
 from celery import Celery
 
 role, port = sys.argv[1:]
-app = Celery("jobs", broker=f"redis://127.0.0.1:{port}/0")
+app = Celery("jobs", broker=f"redis://:{os.environ.get('JOBS_PASSWORD', '')}@127.0.0.1:{port}/0")
 
 
 @app.task(name="record")
