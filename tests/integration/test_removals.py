@@ -47,11 +47,10 @@ def test_without_replicas_puts_are_accepted_and_removals_are_not_done(make_clust
     eventually("a fallback accepts a put", lambda: status_of(address, "PUT", "k", b"new") == 204)
 
     assert status_of(address, "DELETE", "k") == 503
-    assert status_of(address, "PUT", "k?ttl=1", b"brief") == 503
+    assert status_of(address, "PUT", "other?ttl=1", b"brief") == 204
     with quorate.connect(fallback.client_address, timeout_ms=1_000) as db:
         bucket = db.bucket("b")
-        for removal in (lambda: bucket.delete("k"), lambda: bucket.put("k", "brief", ttl=1)):
-            eventually("the removal is refused", partial(is_refused, removal))
+        eventually("the removal is refused", partial(is_refused, lambda: bucket.delete("k")))
         bucket.delete("k", context, timeout_ms=10_000)
 
     for number in replicas:

@@ -147,6 +147,7 @@ def test_a_plan_under_way_ends_and_keeps_every_write(regions, stage):
     cluster.in_haste = False
     cluster.begin(1, MembershipChange("leave", "n3"))
     cluster.until_stage(stage)
+    cluster.apply_tails()
     stop_at(cluster, 1)
     cluster.in_haste = True
     start(cluster)

@@ -369,7 +369,7 @@ class Groups:
         tail, own = group.tail, self._node.ports.number
         silent_ms = now_ms - group.heard_ms - 2 * self._node.peers.patience_ms(tail.voters)
         if group.leader is not None or silent_ms < SILENT_MS:
-            if self._store.is_awaited(tail):
+            if self._store.is_awaited(tail) or not self._store.remembers(tail):
                 self._hurry(tail.voters)
         elif self._view.ring.transition is None and tail.voters not in self._own_groups(False):
             group.abandon()

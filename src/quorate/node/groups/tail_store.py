@@ -169,12 +169,13 @@ class TailStore:
     def abandon(self, tail: Tail) -> None:
         """Drop all entries of a group that no longer exists. Its successors have the decided ones.
 
-        A node that was removed as lost keeps its last writes of single keys, and hands them over with its records.
+        A node that was removed as lost keeps its last writes, and hands them over with its records. It leaves out the
+        buckets in which a transaction may be undecided.
         """
-        last = tail.stable
-        while not self._view.is_member and last < tail.last.step and not tail.entry(last + 1).has_transaction:
-            last += 1
-        self.apply(tail, tail.last.step if len(tail.voters) == 1 else last)
+        self.apply(tail, tail.last.step if len(tail.voters) == 1 else tail.stable)
+        if not self._view.is_member:
+            doubtful = [key for entry in tail.after(tail.applied) if entry.has_transaction for key in entry.records]
+            self.apply(tail, tail.last.step, frozenset(map(bucket_of_storage_key, doubtful)))
         self._drop_up_to(tail, tail.last)
         self.wake_readers()
 
@@ -186,14 +187,16 @@ class TailStore:
             self.busy.pop(tail, None)
         self._save(tail)
 
-    def apply(self, tail: Tail, last: int) -> None:
-        """Store each key's latest record among the entries up to `last`."""
+    def apply(self, tail: Tail, last: int, left_out: frozenset[bytes] = frozenset()) -> None:
+        """Store each key's latest record among the entries up to `last`, except in the buckets `left_out`."""
         if last <= tail.applied:
             return
         view = self._view
         for key, body in tail.records(tail.applied, last).items():
             try:
-                if view.has_bucket_epochs and view.discards(key):
+                if (view.has_bucket_epochs and view.discards(key)) or (
+                    left_out and bucket_of_storage_key(key) in left_out
+                ):
                     continue
                 bucket = view.bucket_of(key)
                 if bucket.serialised:

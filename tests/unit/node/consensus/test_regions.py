@@ -39,7 +39,7 @@ def started(
 def write(cluster: MembershipCluster, node: int, value: bytes) -> None:
     for key in KEYS:
         assert isinstance(cluster.put(node, key, value), PutResult)
-    cluster.world.run(50)
+    cluster.world.run(250)  # Other regions get a write at the next checkpoint.
 
 
 def check(cluster: MembershipCluster, value: bytes) -> None:
