@@ -175,7 +175,7 @@ def test_examples(running: Running, page: Path) -> None:
 
 
 def test_the_commands_that_a_new_cluster_suggests_work(running: Running) -> None:
-    suggested = re.findall(r"^  (\S+ (?:put|get|-c) .*)$", running.announcement, re.MULTILINE)
+    suggested = re.findall(r"^  (\S+ (?:put|get|-p) .*)$", running.announcement, re.MULTILINE)
     assert masked(shell(running, "\n".join(["set -e", *suggested]))) == ["CONTEXT", '{"milk": 1}OK']
 
 

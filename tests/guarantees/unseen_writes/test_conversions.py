@@ -74,10 +74,10 @@ def rewrite_all_kinds(cluster: TaggedCluster, only_last_command: bool = False) -
         call(cluster, after.split("; ")[-1] if only_last_command else after, key=key)
 
 
-def assert_all_refused(cluster: TaggedCluster, write: str, contexts: list[str]) -> None:
+def assert_all_refused(cluster: TaggedCluster, write: str, contexts: list[str], but: str = "") -> None:
     for key, (kind, (_, _, read)) in enumerate(REWRITES.items()):
         before = shown(cluster, read, key)
-        for node in cluster.nodes:
+        for node in cluster.nodes if kind != but else ():
             assert str(call(cluster, write.format(contexts[key]), node, key)).startswith("ERR"), kind
         assert shown(cluster, read, key) == before, kind
 
@@ -132,9 +132,10 @@ def test_a_context_from_before_the_key_was_a_register_is_refused(conflicts: str)
     convert(cluster, "none")
     rewrite_all_kinds(cluster)
     convert(cluster, conflicts)
-    assert_all_refused(cluster, "KV.DEL @ CTX {}", contexts)
+    # A leader adds its own part to a sketch, so the part that was read can still be removed alone.
+    assert_all_refused(cluster, "KV.DEL @ CTX {}", contexts, but="sketch")
     rewrite_all_kinds(cluster, only_last_command=True)
-    assert_all_refused(cluster, "KV.DEL @ CTX {}", contexts)
+    assert_all_refused(cluster, "KV.DEL @ CTX {}", contexts, but="sketch")
 
 
 @always_writable

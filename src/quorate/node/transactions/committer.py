@@ -123,7 +123,8 @@ class Committer:
         born, version = node.storage.epochs.born, node.view.version
         # Add the bucket's epoch (`node.buckets.bucket_epochs`) to its name now. A retry that lacks the epoch is
         # refused.
-        request = replace(request, bucket=self._live(_name(request))[0])
+        if request.bucket == bucket_name(request.bucket):  # Otherwise it already names its epoch.
+            request = replace(request, bucket=self._live(_name(request))[0])
         request, close = self._deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
 

@@ -58,6 +58,14 @@ def test_a_transaction_takes_one_round():
     assert (cluster.count(Accept), cluster.count(Accepted), len(cluster.sent)) == (1, 1, 2)
 
 
+def test_transactions_commit_in_a_bucket_that_was_deleted_before():
+    cluster = GroupCluster()
+    assert not isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply, 0)), Failure)
+    client = cluster.client(2)
+    assert client.multi([("GET", "b:read"), ("SET", "b:x", 1)]) == [None, b"OK"]
+    assert client.multi(TRANSFER) == [-2, 3]
+
+
 def test_transactions_that_wait_for_one_key_share_a_commit():
     cluster = GroupCluster()
     clients = [cluster.client(2) for _ in range(9)]
