@@ -84,7 +84,8 @@ def test_a_part_notes_that_its_node_was_receiving_hints() -> None:
     for number in range(50):
         cluster.put(2, b"k%d" % number, b"v")
     assert cluster.hints()
-    cluster.come_back(1)
+    cluster.join(1)
+    cluster.world.run(2)
     assert [_Written("", IDS[0], node).receives_hints for node in cluster.nodes.values()] == [True, False, False, False]
     cluster.world.run(10_000)
     assert not _Written("", IDS[0], cluster.nodes[1]).receives_hints

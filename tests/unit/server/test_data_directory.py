@@ -241,7 +241,8 @@ def test_a_candidate_keeps_its_id_over_restarts_and_takes_what_the_cluster_file_
     settings = msgspec.structs.replace(settings, **listen)
     directory = DataDirectory.open(tmp_path / "n4")
     first = prepare(settings, directory)
-    assert (first.secret, first.cluster_id, first.engine) == (cluster.secret, cluster.cluster_id, "rocksdb")
+    assert (first.settings.secret, first.settings.engine) == (cluster.secret, "rocksdb")
+    assert first.cluster_id == cluster.cluster_id
     assert (first.candidacy.peer_address, first.candidacy.name) == (listen["peer_listen"], "n4")
     directory.stand(Candidate(first.candidacy.id, "n4", first.candidacy.key))
     again = prepare(msgspec.structs.replace(settings, name=""), directory)

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from quorate.base.errors import OutcomeUnknown
+from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import BucketSink
 from quorate.cli.connections.link import reply_error
@@ -97,7 +98,11 @@ def test_the_pending_entries_of_a_stream_are_divided(tmp_path):
     assert len(original) > 12 * LIMIT and copy == original
 
 
-@pytest.mark.parametrize(("value", "content_type"), [(b"\\u0000" * LIMIT, "text/plain"), (b" " * 9 * LIMIT, SET)])
+@pytest.mark.parametrize(
+    ("value", "content_type"),
+    [(b"\\u0000" * LIMIT, "text/plain"), (b" " * (2 * LIMIT + ELEMENT_NAME_BYTES_MAX), SET)],
+    ids=["text", "set"],
+)
 def test_other_large_values_still_abort_a_transaction(value, content_type):
     cluster = TransactionCluster(1)
     limit_values(cluster)
