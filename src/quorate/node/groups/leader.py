@@ -291,9 +291,10 @@ class Leader:
         for entry in entries if self._pushes else ():
             for push in self._pushes.get(entry.ballot.step, ()):
                 node.peers.send(follower.number, push)
-        version, previous = self.term.ring_version, tail.ballot_at(after)
+        version, previous, floor = self.term.ring_version, tail.ballot_at(after), tail.floor
+        ends = tail.term_ends if after == floor.step else ()
         message = Accept(
-            version, tail.voters, self.term, self._serial, previous, entries, tail.floor, tail.stable, syncs, applies
+            version, tail.voters, self.term, self._serial, previous, entries, floor, tail.stable, syncs, applies, ends
         )
         if node.peers.send(follower.number, message):
             follower.sent, follower.sent_serial, follower.sent_ms = after + len(entries), self._serial, now_ms

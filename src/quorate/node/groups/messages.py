@@ -93,6 +93,8 @@ class Accept(GroupMessage, frozen=True, tag=202):
     """True if the voter must sync its disk before it answers."""
     applies: bool = False
     """True if the voter must first apply the entries up to `stable`."""
+    term_ends: tuple[Ballot, ...] = ()
+    """The leader's `Tail.term_ends`, if the voter may have to skip entries."""
 
     def weigh(self) -> int:
         return LIGHT_BYTES + sum(map(size_of, self.entries))

@@ -13,9 +13,12 @@ be applied: they are decided, and a majority has synced the ones that need it.
 from __future__ import annotations
 
 from enum import Enum
+from typing import Final
 
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.groups.messages import Entry, size_of
+
+TERM_ENDS_MAX: Final = 4
 
 
 class Fate(Enum):
@@ -47,6 +50,8 @@ class Tail:
         self.size_bytes = 0
         self.recent: dict[bytes, bytes] = {}
         """The latest record of each key that the entries after `applied` write."""
+        self.term_ends: tuple[Ballot, ...] = ()
+        """The last entries of the latest finished terms. They show the fate of an entry that is already dropped."""
         self.synced = NO_BALLOT
         self.synced_applied = 0
         """`last` and `applied` as they were at the last sync of the disk."""
@@ -76,8 +81,11 @@ class Tail:
         """Number the entries anew. The tail must be empty."""
         self.floor = self.last = self.synced = NO_BALLOT
         self.applied = self.stable = self.synced_applied = 0
+        self.term_ends = ()
 
     def append(self, entry: Entry) -> None:
+        if not is_same_term(self.last, entry.ballot):
+            self.term_ends = (*self.term_ends, self.last)[-TERM_ENDS_MAX:]
         self.entries.append(entry)
         self.last = entry.ballot
         self.size_bytes += size_of(entry)
@@ -88,6 +96,7 @@ class Tail:
         self.size_bytes -= sum(map(size_of, self.after(number)))
         del self.entries[number - self.floor.step :]
         self.last = self.ballot_at(number)
+        self.term_ends = tuple([end for end in self.term_ends if end.step < number])
         self.stable = min(self.stable, number)
         self.set_applied(min(self.applied, number))
 
@@ -126,6 +135,9 @@ class Tail:
         if number <= self.floor.step:
             if is_same_term(self.floor, ballot):
                 return Fate.DECIDED
+            for end in self.term_ends:
+                if is_same_term(end, ballot):
+                    return Fate.DECIDED if number <= end.step else Fate.LOST
             return Fate.LOST if self.floor < ballot or number == self.floor.step else Fate.UNKNOWN
         if number <= self.stable:
             return Fate.DECIDED if self.ballot_at(number) == ballot else Fate.LOST

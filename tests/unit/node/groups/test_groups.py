@@ -242,6 +242,21 @@ def test_an_orphan_of_an_abandoned_group_is_not_acknowledged():
     assert isinstance(client.reply(), ReplyError)
 
 
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_a_deposed_leader_learns_the_fate_of_entries_that_it_has_skipped(is_sent):
+    cluster = GroupCluster(options=NodeOptions(request_timeout_ms=5_000))
+    cluster.drops = lambda sender, target, message: target == 1 or (sender == 1 and not is_sent)
+    client = cluster.client(1)
+    client.send(["INCR", "b:x"])
+    cluster.world.run(20)
+    cluster.drops = lambda sender, target, message: 1 in (sender, target)
+    for _ in range(3):
+        assert cluster.client(2).call("SET", "c:y", 1) == b"OK"
+    cluster.world.run(300)
+    cluster.drops = lambda sender, target, message: False
+    assert client.reply() == 1 and cluster.values_at(2) == [b"1", b"1"]
+
+
 def test_an_orphan_in_a_deleted_bucket_is_not_acknowledged():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: target == 1
