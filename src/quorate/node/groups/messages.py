@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
@@ -14,6 +14,7 @@ from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
 from quorate.node.consensus.register_types import Ballot
 
+TERM_ENDS_MAX: Final = 4
 Voters = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=REPLICAS_MAX)]
 """A group's replicas in ascending order. This is also the group's name."""
 
@@ -93,7 +94,7 @@ class Accept(GroupMessage, frozen=True, tag=202):
     """True if the voter must sync its disk before it answers."""
     applies: bool = False
     """True if the voter must first apply the entries up to `stable`."""
-    term_ends: tuple[Ballot, ...] = ()
+    term_ends: Annotated[tuple[Ballot, ...], Meta(max_length=TERM_ENDS_MAX)] = ()
     """The leader's `Tail.term_ends`, if the voter may have to skip entries."""
 
     def weigh(self) -> int:

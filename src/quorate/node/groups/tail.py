@@ -13,12 +13,9 @@ be applied: they are decided, and a majority has synced the ones that need it.
 from __future__ import annotations
 
 from enum import Enum
-from typing import Final
 
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
-from quorate.node.groups.messages import Entry, size_of
-
-TERM_ENDS_MAX: Final = 4
+from quorate.node.groups.messages import TERM_ENDS_MAX, Entry, size_of
 
 
 class Fate(Enum):
