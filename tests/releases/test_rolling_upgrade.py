@@ -112,26 +112,31 @@ def test_a_rolling_upgrade_and_the_way_back_lose_nothing(nodes):
 
 @pytest.mark.slow
 def test_celery_loses_no_job_in_a_rolling_upgrade(nodes, tmp_path, monkeypatch):
-    def upgrade():
-        for node in NODES:
+    """Celery itself can drop a job when its connection closes, so its clients avoid the node that restarts."""
+
+    def upgrade(restarted):
+        for node in restarted:
             nodes.stop(node)
             nodes.start(CURRENT, node)
-        nodes.run(CURRENT, "level", "raise", "--yes")
+        if 3 in restarted:
+            nodes.run(CURRENT, "level", "raise", "--yes")
 
     monkeypatch.setenv("JOBS_PASSWORD", PASSWORD)
     nodes.found(PREVIOUS, len(NODES))
     nodes.run(PREVIOUS, "bucket", "set", "--defaults", "conflicts=none", "--yes")
-    command, ports = [sys.executable, PROGRAMS / "celery_jobs.py"], [nodes.port + node for node in NODES]
-    with closing(JobQueue(command, ports, tmp_path)) as queue, ThreadPoolExecutor() as pool:
-        queue.warm_up(len(NODES))
-        upgrading = pool.submit(upgrade)
-        while not upgrading.done():
+    for used, restarted in (([3], [1, 2]), ([1, 2], [3])):
+        (folder := tmp_path / f"jobs{used[0]}").mkdir()
+        command, ports = [sys.executable, PROGRAMS / "celery_jobs.py"], [nodes.port + node for node in used]
+        with closing(JobQueue(command, ports, folder)) as queue, ThreadPoolExecutor() as pool:
+            queue.warm_up(len(used))
+            upgrading = pool.submit(upgrade, restarted)
+            while not upgrading.done():
+                queue.add(5)
+            upgrading.result()
             queue.add(5)
-        upgrading.result()
-        queue.add(5)
-        queue.wait_for_jobs()
-        assert nodes.level() == FEATURE_LEVEL_MAX
-        assert {number for number, _ in queue.runs()} >= set(queue.accepted)
+            queue.wait_for_jobs()
+            assert sorted(number for number, _ in queue.runs()) == queue.accepted and not queue.failures
+    assert nodes.level() == FEATURE_LEVEL_MAX
 
 
 @pytest.mark.slow

@@ -20,6 +20,7 @@ from tests.unit.bootstrap_cluster import KEYS, filled, set_bucket, until_filled
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import EU, US, Regions
 from tests.unit.small_cluster import SmallCluster
+from tests.unit.transaction_cluster import TransactionCluster
 
 # --- A fallback can return a value, but cannot prove that there is none. Compare riak_cs#170.
 
@@ -353,6 +354,10 @@ def test_only_peers_that_fallbacks_could_replace_are_awaited() -> None:
     assert awaited_peers(SmallCluster(3).nodes[2]) == []
     assert awaited_peers(SmallCluster(5).nodes[2]) == [1, 3, 4, 5]
     assert awaited_peers(SmallCluster(8, regions=("eu", "us")).nodes[2]) == [4, 6, 8]
+
+
+def test_peers_are_awaited_if_a_bucket_needs_a_majority() -> None:
+    assert awaited_peers(TransactionCluster().nodes[2]) == [1, 3]
 
 
 def test_the_wait_ends_with_the_last_connection_or_its_time() -> None:

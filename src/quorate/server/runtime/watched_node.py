@@ -44,11 +44,12 @@ class WatchedNode(Node):
 
 
 def awaited_peers(node: Store) -> list[int]:
-    """Return the other members of the node's region, or an empty list if no bucket can use fallbacks there."""
+    """Return the other members of the node's region, unless no bucket uses fallbacks or needs a majority there."""
     members = node.ring().members
     regions = [one.region for one in members if one.number == node.self_number()]
     near = [one.number for one in members if one.region in regions]
-    if all(len(near) <= one.n for one in (node.bucket_properties(b""), *node.buckets().values())):
+    buckets = (node.bucket_properties(b""), *node.buckets().values())
+    if all(len(near) <= one.n and one.conflicts != "none" for one in buckets):
         return []
     return [number for number in near if number != node.self_number()]
 
@@ -57,7 +58,7 @@ async def wait_for_peers(node: Store, stopping: asyncio.Event, wait_s: float = W
     """Wait until the node's peers are reachable, `stopping` is set, or `wait_s` have passed.
 
     Members with a higher number dial it, and pause between their attempts. Until they have, it would act as one side of
-    a partition: it would write to fallbacks, and answer an increment from an empty value.
+    a partition: it would write to fallbacks, answer an increment from an empty value, and refuse `conflicts=none` keys.
     """
     loop, peers = asyncio.get_running_loop(), awaited_peers(node)
     ends_s = loop.time() + wait_s
