@@ -60,6 +60,7 @@ CONSTANTS: Final = (
     "quorate/node/consensus/register_types.py",
     "quorate/node/crdt/changes.py",
     "quorate/node/crdt/messages.py",
+    "quorate/node/groups/messages.py",
     "quorate/node/leases/takes.py",
     "quorate/node/listing/messages.py",
     "quorate/node/notifications/protocol.py",
