@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
 from typing import Any, TypeVar, TypeVarTuple
 
 import msgspec
 from aiohttp import web
-from multidict import CIMultiDict
 
 from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.guard import login_problem
@@ -23,6 +23,7 @@ from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Operation, Options, Session
+from quorate.node.store import Store
 from quorate.node.users.users import Account
 
 Result = TypeVar("Result")
@@ -31,49 +32,29 @@ Arguments = TypeVarTuple("Arguments")
 JSON_TYPE = "application/json"
 NO_ROOM = "requests of other clients take up all memory for large values; retry later"
 NO_ROOM_RETRY_MS = 1_000
-_encode = msgspec.json.Encoder().encode
 
 
+@dataclass(slots=True, eq=False)
 class Call:
     """An authenticated request, with its validated parameters."""
 
-    __slots__ = (
-        "connection",
-        "document",
-        "login",
-        "need",
-        "options",
-        "path",
-        "request",
-        "request_id",
-        "server",
-        "store",
-    )
+    server: ServerState
+    connection: HttpConnection
+    request: web.BaseRequest
+    request_id: str
+    path: dict[str, Any]
+    """The parameters in the path, by name."""
+    need: Need
+    """The right that the route requires."""
+    login: Login
+    options: dict[str, Any] = field(default_factory=dict)
+    """The query parameters and headers that the request has sent, by name."""
+    document: Any = None
+    """The decoded body, once `read_document` has read it. The audit log quotes it."""
 
-    def __init__(
-        self,
-        server: ServerState,
-        connection: HttpConnection,
-        request: web.BaseRequest,
-        request_id: str,
-        path: dict[str, Any],
-        need: Need,
-        login: Login,
-    ) -> None:
-        self.server = server
-        self.store = server.store
-        self.connection = connection
-        self.request = request
-        self.request_id = request_id
-        self.path = path
-        """The parameters in the path, by name."""
-        self.options: dict[str, Any] = {}
-        """The query parameters and headers that the request has sent, by name."""
-        self.need = need
-        """The right that the route requires."""
-        self.login = login
-        self.document: Any = None
-        """The decoded body, once `read_document` has read it. The audit log quotes it."""
+    @property
+    def store(self) -> Store:
+        return self.server.store
 
     @property
     def account(self) -> Account:
@@ -164,8 +145,5 @@ def problem_answer(problem: Problem, request_id: str) -> web.Response:
 
 
 def json_answer(document: Any, status: int = 200) -> web.Response:
-    return web.Response(body=_encode(document), status=status, headers=json_headers())
-
-
-def json_headers() -> CIMultiDict[str]:
-    return CIMultiDict({"Content-Type": JSON_TYPE, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"})
+    headers = {"Content-Type": JSON_TYPE, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+    return web.Response(body=msgspec.json.encode(document), status=status, headers=headers)

@@ -31,7 +31,6 @@ from multidict import MultiMapping
 from quorate.api.audit import Audit
 from quorate.api.http import direct
 from quorate.api.http.guard import Guard
-from quorate.api.http.heads import head_too_large
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, raw_answer
 from quorate.api.logins import Login, Logins
 from quorate.api.resp.server import RespServer
@@ -50,29 +49,18 @@ _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 log = logging.getLogger("quorate.http")
 
 
+def head_too_large() -> Problem:
+    return Problem(
+        "head-too-large",
+        f"a request line has at most {limits.HTTP_LINE_BYTES_MAX} bytes, a header field {limits.HTTP_FIELD_BYTES_MAX}, "
+        f"both together with all other fields {limits.HTTP_HEAD_BYTES_MAX}; "
+        f"a request has at most {limits.HTTP_FIELDS_MAX} fields",
+        close=True,
+    )
+
+
 class HttpConnection(web.RequestHandler):
     """The asyncio protocol of one client's connection."""
-
-    __slots__ = (
-        "_body_since_ms",
-        "_connected_ms",
-        "_direct_head",
-        "_has_had_request",
-        "_head_since_ms",
-        "_head_tail",
-        "_is_answering",
-        "_is_closing",
-        "_progress_bytes",
-        "_received_ms",
-        "_request_bytes",
-        "_server",
-        "_unsent_bytes",
-        "_untaken",
-        "_writing_since_ms",
-        "address",
-        "head_bytes",
-        "login",
-    )
 
     def __init__(self, server: ServerState, **options: Any) -> None:
         super().__init__(cast(web.Server, server), **options)

@@ -28,7 +28,6 @@ from quorate.net.address import split_address
 from quorate.node.users.users import DEFAULT_USER
 
 CHALLENGE = {"WWW-Authenticate": 'Basic realm="quorate", charset="UTF-8", Bearer realm="quorate"'}
-_HOSTS_REMEMBERED_MAX = 64
 
 
 class Guard:
@@ -47,13 +46,9 @@ class Guard:
     def set_names(self, names: Iterable[str]) -> None:
         """Accept these host names, in addition to the node's addresses."""
         self._names = frozenset(host.lower().rstrip(".") for host in (*self._hosts, *names, "localhost"))
-        self._remembered: set[str] = set()
-        """A cache of accepted Host headers. Clients send only a few different ones."""
 
     def check_host(self, host: str | None) -> None:
         """Raise a `Problem` unless `host`, the Host header, names this node."""
-        if host in self._remembered:
-            return
         if not host:
             raise Problem("bad-request", "the header Host is missing; HTTP/1.1 needs it", close=True)
         name = _name_of(host)
@@ -61,13 +56,7 @@ class Guard:
             way_out = "use its address, or add the name to http_hosts"
             if self._protected:
                 way_out = f"send the right password, {way_out}"
-            raise Problem(
-                "misdirected",
-                f"this node is not known as '{name[:64]}'; {way_out}",
-                close=True,
-            )
-        if len(self._remembered) < _HOSTS_REMEMBERED_MAX:
-            self._remembered.add(host)
+            raise Problem("misdirected", f"this node is not known as '{name[:64]}'; {way_out}", close=True)
 
     def _is_known(self, name: str) -> bool:
         if name in self._names:

@@ -5,15 +5,12 @@ OpenAPI has no type for percent-encoded bytes, so keys in paths are declared as 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import lru_cache
 from typing import Any
 
 import msgspec
-from aiohttp import web
 
 from quorate import __version__
-from quorate.api.http.call import JSON_TYPE, Call, Handler, json_answer
+from quorate.api.http.call import JSON_TYPE
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import PROBLEM_TYPE, ProblemDocument
 from quorate.api.http.routing import Answer, Route
@@ -38,16 +35,6 @@ _HEADERS: dict[str, tuple[str, Document]] = {
 _REQUEST_ID = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
 
 
-def handler(document: Callable[[], Document]) -> Handler:
-    """A handler that serves the document, and builds it on the first request."""
-    cached = lru_cache(maxsize=1)(document)
-
-    async def get_openapi(call: Call) -> web.StreamResponse:
-        return json_answer(cached())
-
-    return get_openapi
-
-
 def openapi_document(
     routes: tuple[Route, ...], common: tuple[Answer, ...], common_of_changes: tuple[Answer, ...]
 ) -> Document:
@@ -59,7 +46,7 @@ def openapi_document(
         shared = () if route.open else common + (common_of_changes if route.changes else ())
         own = {answer.status for answer in route.answers}
         answers = (*route.answers, *(answer for answer in shared if answer.status not in own))
-        operation = _operation(route, answers, schemas)
+        operation = _operation(route, sorted(answers, key=lambda answer: answer.status), schemas)
         paths.setdefault(route.path, {})[route.method.lower()] = operation
         if route.method == "GET":
             paths[route.path]["head"] = _head(operation)
@@ -90,13 +77,13 @@ def _schemas(routes: tuple[Route, ...]) -> tuple[dict[Any, Document], Document]:
     return dict(zip(kinds, schemas, strict=True)), dict(components)
 
 
-def _operation(route: Route, answers: tuple[Answer, ...], schemas: dict[Any, Document]) -> Document:
+def _operation(route: Route, answers: list[Answer], schemas: dict[Any, Document]) -> Document:
     operation: Document = {
         "operationId": route.name,
         "summary": route.summary,
         "tags": [route.group],
         "parameters": [_parameter(parameter) for parameter in route.parameters],
-        "responses": {str(answer.status): _answer(answer, schemas) for answer in sorted(answers, key=_status)},
+        "responses": {str(answer.status): _answer(answer, schemas) for answer in answers},
     }
     if route.open:
         operation["security"] = []
@@ -117,10 +104,6 @@ def _head(operation: Document) -> Document:
         for status, answer in operation["responses"].items()
     }
     return {**operation, "operationId": f"{operation['operationId']}Head", "responses": responses}
-
-
-def _status(answer: Answer) -> int:
-    return answer.status
 
 
 def _parameter(parameter: Parameter) -> Document:

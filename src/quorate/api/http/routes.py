@@ -6,28 +6,14 @@ To add a route, write a handler, and add entries here and in `rights`. Responses
 
 from __future__ import annotations
 
+from functools import cache
+
+from aiohttp import web
+
 from quorate.api.http import openapi
 from quorate.api.http import parameters as p
-from quorate.api.http.call import Handler
-from quorate.api.http.documents import (
-    AbortRequest,
-    BucketChanges,
-    BucketDocument,
-    BucketsDocument,
-    DefaultsDocument,
-    ForceRequest,
-    HealthDocument,
-    IntentDocument,
-    JoinRequest,
-    KeysDocument,
-    LeaveRequest,
-    RangeDocument,
-    RelocateRequest,
-    RepairRequest,
-    ReplaceRequest,
-    SiblingsDocument,
-    WeightRequest,
-)
+from quorate.api.http.call import Call, Handler, json_answer
+from quorate.api.http.documents import SiblingsDocument
 from quorate.api.http.handlers import (
     buckets,
     cluster,
@@ -38,25 +24,15 @@ from quorate.api.http.handlers import (
     feeds,
     health,
     indexes,
-    operator_actions,
     transactions,
     values,
 )
+from quorate.api.http.handlers import operator_actions as actions
 from quorate.api.http.problems import ProblemDocument
 from quorate.api.http.routing import Answer, Body, Route
 from quorate.node.indexes.queries import IndexesDocument
+from quorate.node.reports import documents as reports
 from quorate.node.reports.activity import HistoryDocument, TopDocument
-from quorate.node.reports.documents import (
-    ClusterDocument,
-    HintsDocument,
-    MembersDocument,
-    PlanDocument,
-    RepairDocument,
-    RingDocument,
-    StalenessDocument,
-    TransfersDocument,
-    WhereDocument,
-)
 from quorate.node.reports.local_control import LocalNodes
 
 _VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified")
@@ -106,8 +82,63 @@ _ELEMENT_PATH = f"{_KEY_PATH}/cells/{{cell}}"
 _CONDITIONS = (p.IF_MATCH, p.IF_ABSENT_ONLY, p.IF_UNMODIFIED_SINCE)
 _RETRIES = (p.OPERATION, p.RETRY_AGE)
 _WRITE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT, p.RETURN, p.CONTEXT, *_RETRIES, *_CONDITIONS)
+_ELEMENT = Answer(200, "The cell's value.", media=("*/*",))
+_SUM = Answer(200, "The sum.", media=("text/plain",))
+_CHANGED = (_TOO_LARGE, _ENCODED, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN)
+_CHANGE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
+_INDEX_PATH = "/v1/buckets/{bucket}/indexes/{index}"
+_FEED_PATH = "/v1/buckets/{bucket}/changes"
+_INDEXES = (Answer(200, "The bucket's indexes and change feed.", IndexesDocument), _UNAVAILABLE, _UNKNOWN)
+_ASSET = (
+    Answer(200, "The file.", media=("text/html", "text/css", "text/javascript", "image/svg+xml"), headers=("ETag",)),
+    Answer(304, "Nothing has changed.", headers=("ETag",)),
+)
+_TO_PAGE = (Answer(308, "To the page.", media=("text/plain",), headers=("Location",)),)
 
-VALUES = (
+
+def _look(path: str, name: str, summary: str, handler: Handler, document: object, *parameters: p.Parameter) -> Route:
+    """A GET route that returns a JSON document."""
+    answers = (Answer(200, summary, document), _UNAVAILABLE, _UNKNOWN)
+    return Route("GET", path, name, summary, handler, answers, parameters, group="cluster")
+
+
+def _act(
+    kind: str,
+    summary: str,
+    handler: Handler,
+    request: object,
+    plan: object = reports.PlanDocument,
+    result: object = reports.TransfersDocument,
+) -> Route:
+    """A route for an operator's action, which is first planned and then committed with the plan's id."""
+    answers = (
+        Answer(200, "The plan: nothing has been done yet.", plan),
+        Answer(202, "Started.", result),
+        *(_REFUSED, _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN),
+    )
+    body = Body("The change. Add the plan's id as `commit` to start it.", request)
+    return Route("POST", f"/v1/cluster/{kind}", kind, summary, handler, answers, body=body, group="operators")
+
+
+async def _get_openapi(call: Call) -> web.StreamResponse:
+    return json_answer(_openapi_document())
+
+
+@cache
+def _openapi_document() -> openapi.Document:
+    return openapi.openapi_document(ROUTES, COMMON, COMMON_OF_CHANGES)
+
+
+_HEALTH_ANSWER = Answer(200, "Yes.", health.HealthDocument)
+HEALTH = (
+    Route("GET", "/healthz", "healthz", "Is the process alive?", health.healthz, (_HEALTH_ANSWER,), group="health",
+          open=True),
+    Route("GET", "/readyz", "readyz", "Is the node ready?", health.readyz, (_HEALTH_ANSWER, _UNAVAILABLE),
+          group="health", open=True),
+)  # fmt: skip
+
+ROUTES: tuple[Route, ...] = (
+    # Values.
     Route(
         "GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, (*_GET, *_PARTIAL),
         (p.BUCKET, p.KEY, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS), group="values",
@@ -122,14 +153,6 @@ VALUES = (
         (p.BUCKET, p.KEY, p.W, p.TIMEOUT_MS, p.STRICT, p.CONTEXT, *_RETRIES, *_CONDITIONS),
         group="values",
     ),
-)  # fmt: skip
-
-_ELEMENT = Answer(200, "The cell's value.", media=("*/*",))
-_SUM = Answer(200, "The sum.", media=("text/plain",))
-_CHANGED = (_TOO_LARGE, _ENCODED, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN)
-_CHANGE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
-
-ELEMENTS = (
     Route(
         "GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.", elements.get_element,
         (_ELEMENT, Answer(304, "The cell exists, and If-None-Match is `*`."), _problem(404, "There is no such cell."),
@@ -156,9 +179,6 @@ ELEMENTS = (
         "POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", elements.add_to_value,
         (_SUM, *_CHANGED), (p.BUCKET, p.KEY, p.TTL_OF_ALL, *_CHANGE_OPTIONS), Body("A number."), "values",
     ),
-)  # fmt: skip
-
-TRANSACTIONS = (
     Route(
         "POST", "/v1/buckets/{bucket}/transaction", "transact", "Write several keys atomically, if conditions hold.",
         transactions.transact,
@@ -168,73 +188,39 @@ TRANSACTIONS = (
         (p.BUCKET,), Body("Conditions and writes, in conflicts=none buckets.", transactions.TransactionRequest),
         "values",
     ),
-)  # fmt: skip
-
-
-def _look(path: str, name: str, summary: str, handler: Handler, document: object, *parameters: p.Parameter) -> Route:
-    """A GET route that returns a JSON document."""
-    answers = (Answer(200, summary, document), _UNAVAILABLE, _UNKNOWN)
-    return Route("GET", path, name, summary, handler, answers, parameters, group="cluster")
-
-
-BUCKETS = (
+    # Buckets.
     _look("/v1/buckets", "listBuckets", "Buckets that hold keys or have properties.", buckets.list_buckets,
-          BucketsDocument, p.CURSOR, p.CONFIGURED),
-    _look("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, BucketDocument, p.BUCKET),
+          buckets.BucketsDocument, p.CURSOR, p.CONFIGURED),
+    _look("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, buckets.BucketDocument,
+          p.BUCKET),
     Route(
         "PUT", "/v1/buckets/{bucket}", "putBucket", "Change a bucket's properties.", buckets.put_bucket,
-        (Answer(200, "The new state.", BucketDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN), (p.BUCKET,),
-        Body("The properties that change.", BucketChanges), "buckets",
+        (Answer(200, "The new state.", buckets.BucketDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN),
+        (p.BUCKET,),
+        Body("The properties that change.", buckets.BucketChanges), "buckets",
     ),
     Route(
         "DELETE", "/v1/buckets/{bucket}", "deleteBucket", "Delete all keys of a bucket.", buckets.delete_bucket,
-        (Answer(200, "The bucket is empty.", BucketDocument), _REFUSED, _UNAVAILABLE, _UNKNOWN),
+        (Answer(200, "The bucket is empty.", buckets.BucketDocument), _REFUSED, _UNAVAILABLE, _UNKNOWN),
         (p.BUCKET, p.FORCE), group="buckets",
     ),
     _look("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults,
-          DefaultsDocument),
+          buckets.DefaultsDocument),
     Route(
         "PUT", "/v1/defaults", "putDefaults", "Change the defaults of all buckets.", buckets.put_defaults,
-        (Answer(200, "The new state.", DefaultsDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN), (),
-        Body("The properties that change.", BucketChanges), "buckets",
+        (Answer(200, "The new state.", buckets.DefaultsDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN), (),
+        Body("The properties that change.", buckets.BucketChanges), "buckets",
     ),
     _look(
-        "/v1/buckets/{bucket}/keys", "listKeys", "A page of a bucket's keys.", buckets.list_keys, KeysDocument,
+        "/v1/buckets/{bucket}/keys", "listKeys", "A page of a bucket's keys.", buckets.list_keys, buckets.KeysDocument,
         p.BUCKET, p.PREFIX, p.LIMIT, p.CURSOR, p.TIMEOUT_MS,
     ),
     _look(
         "/v1/buckets/{bucket}/range", "getRange", "A page of the keys that share a tag, in order.", buckets.get_range,
-        RangeDocument, p.BUCKET, p.TAGGED, p.FROM, p.TO, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR, p.TIMEOUT_MS,
+        buckets.RangeDocument, p.BUCKET, p.TAGGED, p.FROM, p.TO, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR,
+        p.TIMEOUT_MS,
     ),
-)  # fmt: skip
-
-ENTRIES = (
-    _look("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
-          entries.list_entries, entries.EntriesDocument, p.BUCKET, p.PREFIX, entries.MATCH, p.LIMIT, p.CURSOR,
-          p.TIMEOUT_MS),
-    _look("/v1/entries", "findEntries", "A page of keys of all buckets, by their Redis names.", entries.find_entries,
-          entries.EntriesDocument, entries.MATCH, p.LIMIT, p.CURSOR, p.TIMEOUT_MS),
-    _look("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.", entries.get_entry,
-          entries.EntryDocument, p.BUCKET, entries.KEY, entries.AFTER, entries.CONTAINS, entries.REVERSE, p.LIMIT,
-          p.TIMEOUT_MS),
-    Route(
-        "POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
-        (Answer(204, "Done."), _problem(412, "Nothing was written: the key is not as the edit expects."), _TOO_LARGE,
-         _NO_DOCUMENT, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, entries.KEY), Body("The edit.", entries.EditRequest), "values",
-    ),
-    Route(
-        "POST", "/v1/commands", "runCommands", "Run Redis commands that do not block.", commands.run_commands,
-        (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _NO_DOCUMENT,
-         _UNAVAILABLE), (), Body("The commands.", commands.CommandsRequest), "values",
-    ),
-)  # fmt: skip
-
-_INDEX_PATH = "/v1/buckets/{bucket}/indexes/{index}"
-_FEED_PATH = "/v1/buckets/{bucket}/changes"
-_INDEXES = (Answer(200, "The bucket's indexes and change feed.", IndexesDocument), _UNAVAILABLE, _UNKNOWN)
-
-INDEXES = (
+    # Indexes and change feeds.
     Route(
         "GET", "/v1/buckets/{bucket}/indexes", "listIndexes", "A bucket's indexes, and how far they are built.",
         indexes.list_indexes, _INDEXES, (p.BUCKET,), group="buckets",
@@ -268,79 +254,62 @@ INDEXES = (
                 (feeds.EVENT_STREAM,)), _UNAVAILABLE, _UNKNOWN),
         (p.BUCKET, feeds.CURSOR, feeds.LAST_EVENT, p.LIMIT, p.PARTIAL, p.TIMEOUT_MS), group="buckets",
     ),
-)  # fmt: skip
-
-CLUSTER = (
-    _look("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, ClusterDocument),
-    _look("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, RingDocument),
+    # The dashboard's key browser and command line.
+    _look("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
+          entries.list_entries, entries.EntriesDocument, p.BUCKET, p.PREFIX, entries.MATCH, p.LIMIT, p.CURSOR,
+          p.TIMEOUT_MS),
+    _look("/v1/entries", "findEntries", "A page of keys of all buckets, by their Redis names.", entries.find_entries,
+          entries.EntriesDocument, entries.MATCH, p.LIMIT, p.CURSOR, p.TIMEOUT_MS),
+    _look("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.", entries.get_entry,
+          entries.EntryDocument, p.BUCKET, entries.KEY, entries.AFTER, entries.CONTAINS, entries.REVERSE, p.LIMIT,
+          p.TIMEOUT_MS),
+    Route(
+        "POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
+        (Answer(204, "Done."), _problem(412, "Nothing was written: the key is not as the edit expects."), _TOO_LARGE,
+         _NO_DOCUMENT, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
+        (p.BUCKET, entries.KEY), Body("The edit.", entries.EditRequest), "values",
+    ),
+    Route(
+        "POST", "/v1/commands", "runCommands", "Run Redis commands that do not block.", commands.run_commands,
+        (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _NO_DOCUMENT,
+         _UNAVAILABLE), (), Body("The commands.", commands.CommandsRequest), "values",
+    ),
+    # The cluster.
+    _look("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster,
+          reports.ClusterDocument),
+    _look("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, reports.RingDocument),
     _look("/v1/cluster/staleness", "getStaleness", "How soon reads see writes, from this node's measurements.",
-          cluster.get_staleness, StalenessDocument, p.OF_BUCKET),
-    _look("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, MembersDocument),
+          cluster.get_staleness, reports.StalenessDocument, p.OF_BUCKET),
+    _look("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, reports.MembersDocument),
     _look("/v1/cluster/transfers", "getTransfers", "The change in progress.", cluster.get_transfers,
-          TransfersDocument),
-    _look("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, HintsDocument),
-    _look("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, RepairDocument),
+          reports.TransfersDocument),
+    _look("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, reports.HintsDocument),
+    _look("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair,
+          reports.RepairDocument),
     _look("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, TopDocument),
     _look("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", cluster.get_history,
-          HistoryDocument, cluster.SINCE_MS),
+          HistoryDocument, p.SINCE_MS),
     _look("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where,
-          WhereDocument, p.BUCKET, p.KEY),
-)  # fmt: skip
-
-
-def _act(kind: str, summary: str, handler: Handler, request: object, plan: object, result: object) -> Route:
-    """A route for an operator's action, which is first planned and then committed with the plan's id."""
-    answers = (
-        Answer(200, "The plan: nothing has been done yet.", plan),
-        Answer(202, "Started.", result),
-        *(_REFUSED, _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN),
-    )
-    body = Body("The change. Add the plan's id as `commit` to start it.", request)
-    return Route("POST", f"/v1/cluster/{kind}", kind, summary, handler, answers, body=body, group="operators")
-
-
-OPERATORS = (
-    _act("join", "Join a candidate.", operator_actions.join, JoinRequest, PlanDocument, TransfersDocument),
-    _act("leave", "Remove a member.", operator_actions.leave, LeaveRequest, PlanDocument, TransfersDocument),
-    _act("replace", "Replace a member.", operator_actions.replace, ReplaceRequest, PlanDocument, TransfersDocument),
-    _act("weight", "Change a member's share.", operator_actions.weight, WeightRequest, PlanDocument, TransfersDocument),
-    _act("relocate", "Change a member's host or zone.", operator_actions.relocate, RelocateRequest, PlanDocument,
-         TransfersDocument),
-    _act("repair", "Compare all replicas of this node now.", operator_actions.repair, RepairRequest, IntentDocument,
-         RepairDocument),
-    _act("abort", "Abort the change in progress.", operator_actions.abort, AbortRequest, IntentDocument,
-         TransfersDocument),
-    _act("force", "Continue without a lost majority.", operator_actions.force, ForceRequest, IntentDocument,
-         TransfersDocument),
-)  # fmt: skip
-
-_HEALTH_ANSWER = Answer(200, "Yes.", HealthDocument)
-HEALTH = (
-    Route("GET", "/healthz", "healthz", "Is the process alive?", health.healthz, (_HEALTH_ANSWER,), group="health",
-          open=True),
-    Route("GET", "/readyz", "readyz", "Is the node ready?", health.readyz, (_HEALTH_ANSWER, _UNAVAILABLE),
-          group="health", open=True),
-)  # fmt: skip
-
-METRICS = (
+          reports.WhereDocument, p.BUCKET, p.KEY),
+    _act("join", "Join a candidate.", actions.join, actions.JoinRequest),
+    _act("leave", "Remove a member.", actions.leave, actions.LeaveRequest),
+    _act("replace", "Replace a member.", actions.replace, actions.ReplaceRequest),
+    _act("weight", "Change a member's share.", actions.weight, actions.WeightRequest),
+    _act("relocate", "Change a member's host or zone.", actions.relocate, actions.RelocateRequest),
+    _act("repair", "Compare all replicas of this node now.", actions.repair, actions.RepairRequest,
+         actions.IntentDocument, reports.RepairDocument),
+    _act("abort", "Abort the change in progress.", actions.abort, actions.AbortRequest, actions.IntentDocument),
+    _act("force", "Continue without a lost majority.", actions.force, actions.ForceRequest, actions.IntentDocument),
+    # Monitoring.
+    *HEALTH,
     Route("GET", "/metrics", "metrics", "This node's metrics, for Prometheus.", health.get_metrics,
           (Answer(200, "All series, in the text format.", media=("text/plain",)),), group="health"),
-)  # fmt: skip
-
-_ASSET = (
-    Answer(200, "The file.", media=("text/html", "text/css", "text/javascript", "image/svg+xml"), headers=("ETag",)),
-    Answer(304, "Nothing has changed.", headers=("ETag",)),
-)
-_TO_PAGE = (Answer(308, "To the page.", media=("text/plain",), headers=("Location",)),)
-DASHBOARD = (
+    # The dashboard.
     Route("GET", "/", "root", "To the dashboard.", dashboard.go_to_page, _TO_PAGE, group="dashboard"),
     Route("GET", "/ui", "ui", "To the dashboard.", dashboard.go_to_page, _TO_PAGE, group="dashboard"),
     Route("GET", "/ui/", "dashboard", "The dashboard.", dashboard.get_asset, _ASSET, group="dashboard"),
     Route("GET", "/ui/{file}", "dashboardFile", "A file of the dashboard.", dashboard.get_asset,
           (*_ASSET, _problem(404, "There is no such file.")), (p.FILE,), group="dashboard"),
-)  # fmt: skip
-
-LOCAL = (
     Route("GET", "/v1/local", "getLocal", "The nodes of `quorate up`; empty in other clusters.",
           cluster.get_local, (Answer(200, "The nodes.", LocalNodes), _UNAVAILABLE), group="local"),
     Route(
@@ -350,26 +319,6 @@ LOCAL = (
          _NO_DOCUMENT, _UNAVAILABLE),
         (p.NODE, p.ACTION), Body("An empty document.", cluster.EmptyRequest), "local",
     ),
-)  # fmt: skip
-
-OPENAPI = (
-    Route("GET", "/openapi.json", "openapi", "This document.",
-          openapi.handler(lambda: openapi.openapi_document(ROUTES, COMMON, COMMON_OF_CHANGES)),
+    Route("GET", "/openapi.json", "openapi", "This document.", _get_openapi,
           (Answer(200, "An OpenAPI 3.1 document.", dict),), group="health"),
 )  # fmt: skip
-
-ROUTES: tuple[Route, ...] = (
-    *VALUES,
-    *ELEMENTS,
-    *TRANSACTIONS,
-    *BUCKETS,
-    *INDEXES,
-    *ENTRIES,
-    *CLUSTER,
-    *OPERATORS,
-    *HEALTH,
-    *METRICS,
-    *DASHBOARD,
-    *LOCAL,
-    *OPENAPI,
-)

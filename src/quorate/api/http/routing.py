@@ -1,11 +1,12 @@
 """The types with which routes are declared, and the router that finds the route of a request.
 
 A route declares its path, parameters, body and all its possible responses. Paths are matched by their undecoded
-segments (see `parameters`), and a literal segment takes precedence over a parameter. HEAD is routed like GET.
+segments (see `parameters`), and the first path that matches wins. HEAD is routed like GET.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import msgspec
@@ -66,57 +67,29 @@ class Compiled(msgspec.Struct, frozen=True):
     headers: tuple[Parameter, ...]
 
 
-class _Branch:
-    def __init__(self) -> None:
-        self.named: dict[str, _Branch] = {}
-        self.any: _Branch | None = None
-        self.routes: dict[str, Compiled] = {}
-        """The routes whose path ends at this branch, by method."""
-
-
 class Router:
     def __init__(self, routes: tuple[Route, ...]) -> None:
-        self._root = _Branch()
+        self._paths: dict[str, dict[str, Compiled]] = {}
+        """The routes by the regular expression of their path, and then by method."""
         for route in routes:
-            branch = self._root
-            for segment in route.path.split("/")[1:]:
-                if segment.startswith("{"):
-                    branch.any = branch.any or _Branch()
-                    branch = branch.any
-                else:
-                    branch = branch.named.setdefault(segment, _Branch())
-            compiled = compile_route(route)
-            assert route.method not in branch.routes, "one route for each method of a path"
-            branch.routes[route.method] = compiled
+            segments = ["([^/]*)" if one.startswith("{") else re.escape(one) for one in route.path.split("/")]
+            methods = self._paths.setdefault("/".join(segments), {})
+            assert route.method not in methods, "one route for each method of a path"
+            methods[route.method] = compile_route(route)
             if route.method == "GET":
-                branch.routes["HEAD"] = compiled
+                methods["HEAD"] = methods["GET"]
 
-    def find(self, method: str, path: str) -> tuple[Compiled, list[str]]:
+    def find(self, method: str, path: str) -> tuple[Compiled, tuple[str, ...]]:
         """The route for an undecoded `path` without its query, and the segments that are its parameters. Raises
         `Problem`."""
-        branch = self._root
-        found: list[str] = []
-        segments = path.split("/", 16)
-        for segment in segments[1:]:
-            named = branch.named.get(segment)
-            if named is not None:
-                branch = named
-            elif branch.any is not None:
-                branch = branch.any
-                found.append(segment)
-            else:
-                raise _not_found()
-        if segments[0] or not branch.routes:
-            raise _not_found()
-        compiled = branch.routes.get(method)
-        if compiled is None:
-            allowed = ", ".join(sorted(branch.routes))
-            raise Problem(
-                "method-not-allowed",
-                f"{method[:16]} is not for this resource; there are: {allowed}",
-                {"Allow": allowed},
-            )
-        return compiled, found
+        for pattern, methods in self._paths.items():
+            if match := re.fullmatch(pattern, path):
+                if method in methods:
+                    return methods[method], match.groups()
+                allowed = ", ".join(sorted(methods))
+                detail = f"{method[:16]} is not for this resource; there are: {allowed}"
+                raise Problem("method-not-allowed", detail, {"Allow": allowed})
+        raise Problem("not-found", "unknown path. /openapi.json lists all calls. Write a slash within a key as %2F")
 
 
 def compile_route(route: Route) -> Compiled:
@@ -127,7 +100,3 @@ def compile_route(route: Route) -> Compiled:
     query = {parameter.name: parameter for parameter in route.parameters if parameter.place == "query"}
     headers = tuple(parameter for parameter in route.parameters if parameter.place == "header")
     return Compiled(route, tuple(in_path.values()), query, headers)
-
-
-def _not_found() -> Problem:
-    return Problem("not-found", "unknown path. /openapi.json lists all calls. Write a slash within a key as %2F")

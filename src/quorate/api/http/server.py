@@ -12,21 +12,20 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Callable
 from http import HTTPStatus
 from typing import Any
 
 import msgspec
 from aiohttp import web
 from aiohttp.http import RawRequestMessage
+from multidict import CIMultiDict, CIMultiDictProxy
 
-from quorate.api.http import heads
 from quorate.api.http.bodies import send
 from quorate.api.http.call import Call, answer_of, problem_answer
-from quorate.api.http.connection import DynamoDbEndpoint, HttpConnection, ServerState
+from quorate.api.http.connection import DynamoDbEndpoint, HttpConnection, ServerState, head_too_large
 from quorate.api.http.guard import credentials_in, login_problem
 from quorate.api.http.handlers.conditions import refuse_ignored_fields
-from quorate.api.http.parameters import parse_query, unescape
+from quorate.api.http.parameters import Parameter, parse_query, unescape
 from quorate.api.http.problems import Problem
 from quorate.api.http.rights import NEEDS
 from quorate.api.http.routes import ROUTES
@@ -43,6 +42,9 @@ FAILURES_LOGGED_MAX = 10
 """The most failed requests that are logged in one second."""
 _LOGGED_IF_SLOW = re.compile(r"\w+ /v1/buckets/[^/]+/(keys|entry|range|transaction)\b|GET /v1/buckets/[^/]+/indexes/")
 """The requests that go to the slow log. Listings, operators' actions and change feeds are expected to take long."""
+_ABSOLUTE = re.compile(r"https?://([^/?#@]+)/?((?<=/).*|\?.*|)", re.IGNORECASE | re.DOTALL)
+_LINE_BYTES = len("  HTTP/1.1\r\n\r\n")
+_FIELD_BYTES = len(":\r\n")
 _REQUEST_ID = re.compile(r"[0-9A-Za-z._:@+-]{1,64}")
 LINGERING_S = 2.0
 """How long the rest of a refused body is read and discarded, so that its sender receives the error."""
@@ -109,7 +111,7 @@ class HttpServer(ServerState, web.Server):
     def _request_of(
         self, message: RawRequestMessage, payload: Any, protocol: Any, writer: Any, task: Any
     ) -> web.BaseRequest:
-        return web.BaseRequest(heads.in_origin_form(message), payload, protocol, writer, task, self._loop)
+        return web.BaseRequest(_in_origin_form(message), payload, protocol, writer, task, self._loop)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         request_id, started_ms = self._id_of(request), self.clock.monotonic_ms()
@@ -168,7 +170,7 @@ class HttpServer(ServerState, web.Server):
     async def _answer(self, request: web.BaseRequest, request_id: str) -> web.StreamResponse:
         connection = request.protocol
         assert isinstance(connection, HttpConnection)
-        heads.check_size(request)
+        _check_head_size(request)
         headers = request.headers
         if request.method == "POST" and "X-Amz-Target" in headers and (endpoint := self.dynamodb()):
             # The dashboard cannot sign its requests, so it logs in as it does for every other route.
@@ -193,7 +195,7 @@ class HttpServer(ServerState, web.Server):
         call.check_right(need, values.get("bucket", b""))
         call.options = parse_query(query, compiled.query)
         for parameter in compiled.headers:
-            _take_header(parameter.name, request, parameter.convert, call.options)
+            _take_header(call, parameter)
         if route.changes:
             refuse_ignored_fields(call)
         try:
@@ -223,7 +225,7 @@ class HttpServer(ServerState, web.Server):
 
     async def _find(
         self, connection: HttpConnection, request: web.BaseRequest, path: str
-    ) -> tuple[Compiled, list[str], Login]:
+    ) -> tuple[Compiled, tuple[str, ...], Login]:
         """Authenticate a request and find its route. An unauthenticated client does not learn which routes exist."""
         try:
             found = self._router.find(request.method, path)
@@ -274,6 +276,25 @@ class HttpServer(ServerState, web.Server):
         return self._dynamodb
 
 
+def _in_origin_form(message: RawRequestMessage) -> RawRequestMessage:
+    """If the request's target is a whole URL, move its host into the Host header (RFC 9112, section 3.2.2)."""
+    match = None if message.path.startswith("/") else _ABSOLUTE.fullmatch(message.path)
+    if match is None:
+        return message
+    headers = CIMultiDict(message.headers)
+    headers["Host"] = match[1]
+    return message._replace(path=f"/{match[2]}", url=message.url.relative(), headers=CIMultiDictProxy(headers))
+
+
+def _check_head_size(request: web.BaseRequest) -> None:
+    """Raise `Problem` if the head is too large. `HttpConnection` cannot measure the heads of pipelined requests."""
+    size = len(request.method) + len(request.raw_path) + _LINE_BYTES
+    for name, value in request.raw_headers:
+        size += len(name) + len(value) + _FIELD_BYTES
+    if size > limits.HTTP_HEAD_BYTES_MAX:
+        raise head_too_large()
+
+
 async def _send_long(call: Call, response: web.Response, body: bytes, changes: bool) -> web.StreamResponse:
     """Send a long document like a large value, so that it counts in the clients' memory."""
     try:
@@ -284,11 +305,10 @@ async def _send_long(call: Call, response: web.Response, body: bytes, changes: b
         raise
 
 
-def _take_header(name: str, request: web.BaseRequest, convert: Callable[[bytes], Any], options: dict[str, Any]) -> None:
-    """Convert a header and add it to `options`, if it is present. Raises `CallerError` if it is invalid or repeated."""
-    found = request.headers.getall(name, ())
-    if not found:
-        return
-    if len(found) > 1 and name not in ("If-Match", "If-None-Match"):
-        raise CallerError(f"the header {name} is given twice")
-    options[name] = convert(", ".join(found).encode("utf-8", "surrogateescape"))
+def _take_header(call: Call, parameter: Parameter) -> None:
+    """Convert a header, if it is present, into an option. Raises `CallerError` if it is invalid or repeated."""
+    found = call.request.headers.getall(parameter.name, ())
+    if len(found) > 1 and parameter.name not in ("If-Match", "If-None-Match"):
+        raise CallerError(f"the header {parameter.name} is given twice")
+    if found:
+        call.options[parameter.name] = parameter.convert(", ".join(found).encode("utf-8", "surrogateescape"))

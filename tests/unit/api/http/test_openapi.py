@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import ast
+import inspect
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from quorate.api.http import documents, problems
+from quorate.api.http.handlers import buckets, health, operator_actions
 from quorate.api.http.problems import PROBLEMS, Problem
 from quorate.api.http.routes import COMMON, COMMON_OF_CHANGES, ROUTES
 from quorate.api.http.routing import Router
@@ -107,6 +109,8 @@ def test_every_problem_that_is_raised_is_declared_by_some_route() -> None:
 
 def test_documents_have_no_field_twice() -> None:
     """A type of the OpenAPI document is named once: two of one name would describe each other."""
-    kinds = [name for name in {**vars(documents), **vars(core_documents)} if name.endswith(("Document", "Request"))]
+    modules = (documents, buckets, health, operator_actions, core_documents)
+    defined = [name for one in modules for name, kind in vars(one).items() if inspect.getmodule(kind) is one]
+    kinds = [name for name in defined if name.endswith(("Document", "Request"))]
     schemas = openapi()["components"]["schemas"]
     assert set(kinds) - set(schemas) == {"Request"}

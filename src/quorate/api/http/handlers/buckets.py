@@ -3,36 +3,111 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Annotated, Literal
 
 import msgspec
 from aiohttp import web
 
 from quorate.api.bucket_sizes import readable_sizes
-from quorate.api.http.bodies import read_document, send
-from quorate.api.http.call import Call, answer_of, ask, json_answer, json_headers
-from quorate.api.http.documents import (
-    BucketChanges,
-    BucketDocument,
-    BucketsDocument,
-    DefaultsDocument,
-    KeysDocument,
-    ListedBucket,
-    QuorumDocument,
-    RangeDocument,
-    RangeEntry,
-    name_of,
-)
+from quorate.api.http.bodies import read_document
+from quorate.api.http.call import Call, answer_of, ask, json_answer
+from quorate.api.http.documents import Name, RangeEntry, Seconds, name_of
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem, of_failure
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_tag
+from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
 from quorate.data import paged_reads
 from quorate.data.tables import protection
 from quorate.data.typed.typed_values import siblings_of
-from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties
+from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties, Conflicts, Durability, PlacementMode
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.node.store import KeysPage, KeysRequest
 from quorate.node.versions.context_tokens import encode_context
+
+RegionList = Annotated[str, msgspec.Meta(max_length=REGIONS_MAX * MEMBER_TEXT_CHARACTERS_MAX)]
+Replicas = Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)]
+
+
+class KeysDocument(msgspec.Struct, frozen=True):
+    """A page of a bucket's keys."""
+
+    keys: list[Name]
+    cursor: str | None
+    """The cursor of the next page, or null on the last one. A page can be short or empty and still have a cursor."""
+
+
+class RangeDocument(msgspec.Struct, frozen=True):
+    """A page of the keys that share a tag, in order."""
+
+    entries: list[RangeEntry]
+    cursor: str | None
+    """The cursor of the next page, or null on the last one. A page can be short or empty and still have a cursor."""
+
+
+class QuorumDocument(msgspec.Struct, frozen=True):
+    """A bucket's properties after the change in progress."""
+
+    n: int
+    r: int
+    w: int
+    regions: str | msgspec.UnsetType = msgspec.UNSET
+    """Present only if the change moves the bucket to other regions."""
+    placement: PlacementMode | msgspec.UnsetType = msgspec.UNSET
+    """Present only if the change gives the bucket another placement."""
+
+
+class BucketDocument(msgspec.Struct, frozen=True):
+    """A bucket and its properties."""
+
+    bucket: Name
+    properties: BucketProperties
+    becomes: QuorumDocument | msgspec.UnsetType = msgspec.UNSET
+    """Present only while data moves for a new n, r or w. `GET /v1/cluster/transfers` shows the progress."""
+    may_write: bool | msgspec.UnsetType = msgspec.UNSET
+    """Present, and false, only if the user lacks the right to write."""
+
+
+class DefaultsDocument(msgspec.Struct, frozen=True):
+    """The default properties of all buckets."""
+
+    properties: BucketProperties
+    becomes: QuorumDocument | msgspec.UnsetType = msgspec.UNSET
+
+
+class ListedBucket(BucketDocument, frozen=True):
+    """A bucket, with estimates of its size if this page has counted any of its keys."""
+
+    keys: int | msgspec.UnsetType = msgspec.UNSET
+    size_bytes: int | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="bytes")
+
+
+class BucketsDocument(msgspec.Struct, frozen=True):
+    """A page of the buckets that hold keys. The first page also has all buckets whose properties were set."""
+
+    buckets: list[ListedBucket]
+    defaults: BucketProperties
+    cursor: str | msgspec.UnsetType = msgspec.UNSET
+    """The cursor of the next page. It is absent on the last one."""
+    incomplete: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if some partitions could not be counted."""
+
+
+class BucketChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The properties to change. Omitted ones stay as they are, and `null` resets one to the default."""
+
+    n: Replicas | msgspec.UnsetType | None = msgspec.UNSET
+    r: Replicas | msgspec.UnsetType | None = msgspec.UNSET
+    w: Replicas | Literal["each"] | msgspec.UnsetType | None = msgspec.UNSET
+    """With several regions, `each` waits for a majority in each of them."""
+    conflicts: Conflicts | msgspec.UnsetType | None = msgspec.UNSET
+    ttl: Seconds | msgspec.UnsetType | None = msgspec.UNSET
+    durability: Durability | msgspec.UnsetType | None = msgspec.UNSET
+    strict: bool | msgspec.UnsetType | None = msgspec.UNSET
+    regions: RegionList | msgspec.UnsetType | None = msgspec.UNSET
+    """With several regions: the names of those that store the bucket, separated by commas."""
+    read_only: bool | msgspec.UnsetType | None = msgspec.UNSET
+    placement: PlacementMode | msgspec.UnsetType | None = msgspec.UNSET
 
 
 async def list_buckets(call: Call) -> web.StreamResponse:
@@ -59,25 +134,26 @@ async def delete_bucket(call: Call) -> web.StreamResponse:
     await call.perform(lambda session: protection.check_deletion(session, [call.path["bucket"]]))
     delete = partial(call.store.delete_buckets, force=call.options.get("force", False))
     await ask(delete, [call.path["bucket"]], refused="refused")
-    return _bucket_answer(call)
+    return await get_bucket(call)
 
 
 async def get_bucket(call: Call) -> web.StreamResponse:
-    return _bucket_answer(call)
+    bucket = call.path["bucket"]
+    return json_answer(BucketDocument(name_of(bucket), *_now_and_after(call, bucket), _may_write(call, bucket)))
 
 
 async def put_bucket(call: Call) -> web.StreamResponse:
     await _change(call, call.path["bucket"])
-    return _bucket_answer(call)
+    return await get_bucket(call)
 
 
 async def get_defaults(call: Call) -> web.StreamResponse:
-    return _defaults_answer(call)
+    return json_answer(DefaultsDocument(*_now_and_after(call, DEFAULTS)))
 
 
 async def put_defaults(call: Call) -> web.StreamResponse:
     await _change(call, DEFAULTS)
-    return _defaults_answer(call)
+    return await get_defaults(call)
 
 
 async def _change(call: Call, bucket: bytes) -> None:
@@ -91,37 +167,33 @@ async def _change(call: Call, bucket: bytes) -> None:
     await ask(call.store.set_bucket, bucket, texts)
 
 
-async def list_keys(call: Call) -> web.StreamResponse:
-    options = call.options
-    request = KeysRequest(
+def _page_request(call: Call) -> KeysRequest:
+    option = call.options.get
+    return KeysRequest(
         call.path["bucket"],
-        options.get("prefix", b""),
-        options.get("limit", 100),
-        options.get("cursor", ""),
+        option("prefix", b""),
+        option("limit", 100),
+        option("cursor", ""),
+        start=option("from", b""),
+        stop=option("to", b""),
+        reverse=option("reverse", False),
+        values=option("values", False),
     )
-    page = await call.perform(lambda session: session.keys(request))
+
+
+async def list_keys(call: Call) -> web.StreamResponse:
+    page = await call.perform(lambda session: session.keys(_page_request(call)))
     return json_answer(KeysDocument([name_of(key) for key in page.keys], page.cursor or None))
 
 
 async def get_range(call: Call) -> web.StreamResponse:
-    options, bucket = call.options, call.path["bucket"]
-    begin = options.get("prefix", b"")
-    check_tag(bucket, begin)
-    request = KeysRequest(
-        bucket,
-        begin,
-        options.get("limit", 100),
-        options.get("cursor", ""),
-        start=options.get("from", b""),
-        stop=options.get("to", b""),
-        reverse=options.get("reverse", False),
-        values=options.get("values", False),
-    )
+    request = _page_request(call)
+    check_tag(request.bucket, request.prefix)
     page = await call.perform(lambda session: session.keys(request))
     if request.values:
-        page = await call.perform(partial(paged_reads.with_whole_values, bucket=bucket, page=page))
+        page = await call.perform(partial(paged_reads.with_whole_values, bucket=request.bucket, page=page))
     entries = entries_of(page, request.values)
-    return await send(call, 200, json_headers(), msgspec.json.encode(RangeDocument(entries, page.cursor or None)))
+    return json_answer(RangeDocument(entries, page.cursor or None))
 
 
 def entries_of(page: KeysPage, with_values: bool) -> list[RangeEntry]:
@@ -133,17 +205,8 @@ def entries_of(page: KeysPage, with_values: bool) -> list[RangeEntry]:
     ]
 
 
-def _bucket_answer(call: Call) -> web.Response:
-    bucket = call.path["bucket"]
-    return json_answer(BucketDocument(name_of(bucket), *_now_and_after(call, bucket), _may_write(call, bucket)))
-
-
 def _may_write(call: Call, bucket: bytes) -> bool | msgspec.UnsetType:
     return msgspec.UNSET if call.account.writes(bucket) else False
-
-
-def _defaults_answer(call: Call) -> web.Response:
-    return json_answer(DefaultsDocument(*_now_and_after(call, DEFAULTS)))
 
 
 def _now_and_after(call: Call, bucket: bytes) -> tuple[BucketProperties, QuorumDocument | msgspec.UnsetType]:

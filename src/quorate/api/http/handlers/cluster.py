@@ -7,24 +7,14 @@ from typing import Any, cast
 import msgspec
 from aiohttp import web
 
-from quorate.api.arguments import integer_option
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, answer_of, ask, json_answer
-from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import Problem
 from quorate.node.membership.metadata import read_ring
 from quorate.node.reports.activity import Activity
 from quorate.node.reports.documents import RingDocument, hints_document
 from quorate.node.reports.local_control import LocalAction, LocalNodes, LocalRefusal
 
-_UNIX_MS_MAX = 1 << 53
-SINCE_MS = Parameter(
-    "since_ms",
-    "query",
-    "Only figures and events from this Unix time on, in milliseconds.",
-    {"type": "integer", "minimum": 0, "maximum": _UNIX_MS_MAX},
-    integer_option("since_ms", 0, _UNIX_MS_MAX, wording=""),
-)
 _LOCAL_PROBLEMS = {"unknown": "not-found", "refused": "refused", "unavailable": "unavailable"}
 
 

@@ -33,8 +33,7 @@ async def go_to_page(call: Call) -> web.StreamResponse:
 
 
 async def get_asset(call: Call) -> web.StreamResponse:
-    raw: bytes = call.path.get("file", b"")
-    asset = call.server.assets.get(raw.decode(errors="replace"))
+    asset = call.server.assets.get(call.path.get("file", ""))
     if asset is None:
         raise Problem("not-found", "the dashboard has no such file; it begins at /ui/")
     headers = {**_HEADERS, "ETag": asset.etag}

@@ -15,6 +15,7 @@ from multidict import CIMultiDict
 
 from quorate.api.http.bodies import read_body, send
 from quorate.api.http.call import Call, Result
+from quorate.api.http.documents import name_of
 from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS
 from quorate.api.http.problems import Problem
 from quorate.base.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
@@ -121,7 +122,7 @@ async def _answer(call: Call, value: ElementValue) -> web.StreamResponse:
     """Respond with an element's value. A number is sent as text."""
     body = _text_of_number(value) if isinstance(value, int | float) else value or b""
     headers = CIMultiDict(SAFE_HEADERS)
-    headers["Content-Type"] = _TEXT_TYPE if _is_text(body) else CONTENT_TYPE_DEFAULT
+    headers["Content-Type"] = _TEXT_TYPE if isinstance(name_of(body), str) else CONTENT_TYPE_DEFAULT
     return await send(call, 200, headers, body)
 
 
@@ -129,11 +130,3 @@ def _text_of_number(number: float) -> bytes:
     text = repr(number).encode()
     finite = number_of(text)
     return text if finite is None else text_of(finite)
-
-
-def _is_text(value: bytes) -> bool:
-    try:
-        value.decode()
-    except UnicodeDecodeError:
-        return False
-    return True

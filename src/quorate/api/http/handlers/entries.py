@@ -12,11 +12,12 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from quorate.api.arguments import content_type, prefix
+from quorate.api.arguments import content_type
 from quorate.api.http import parameters as p
-from quorate.api.http.bodies import read_document, send
-from quorate.api.http.call import Call, json_answer, json_headers
+from quorate.api.http.bodies import read_document
+from quorate.api.http.call import Call, json_answer
 from quorate.api.http.documents import Name, Seconds, SiblingDocument, bytes_of, name_of
+from quorate.api.http.handlers.elements import TYPES
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
@@ -34,28 +35,20 @@ from quorate.data.types.streams import access
 from quorate.data.types.streams import entries as stream_entries
 from quorate.data.types.streams.stored import parse_id
 from quorate.dynamo.versions.record import Sibling
-from quorate.node.crdt.elements import HASH, SET, SORTED_SET
+from quorate.node.crdt.elements import SET
 from quorate.node.reports.key_summary import summary_of
 from quorate.node.requests import PutRequest
 from quorate.node.versions.context_tokens import decode_context, encode_context
 
 PREVIEW_BYTES: Final = 200
 ROWS_DEFAULT: Final = 100
-KEY: Final = p.Parameter("key", "query", "The key; the empty key by default.", p.KEY.schema, p.KEY.convert, "alice")
-AFTER: Final = p.Parameter("after", "query", "The `after` of the previous page.", {"type": "string"}, bytes)
-MATCH: Final = p.Parameter(
-    "match",
-    "query",
-    "Only keys that match this pattern, as in SCAN.",
-    {"type": "string"},
-    partial(prefix, name="match"),
+KEY: Final = replace(p.KEY, place="query", description="The key; the empty key by default.")
+AFTER: Final = p.Parameter("after", "query", "The `after` of the previous page.")
+MATCH: Final = p.part_of_key("match", "Only keys that match this pattern, as in SCAN.")
+CONTAINS: Final = p.part_of_key(
+    "contains", "Only members whose name or value contains this text. A page may then be short or empty."
 )
-CONTAINS: Final = p.Parameter(
-    "contains", "query", "Only members whose name or value contains this text. A page may then be short or empty.",
-    {"type": "string"}, partial(prefix, name="contains"),
-)  # fmt: skip
 REVERSE: Final = replace(p.REVERSE, description="`true`: begin at the end of a sorted set, list or stream.")
-_KINDS: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 
 
 class EntrySummary(msgspec.Struct, frozen=True):
@@ -230,7 +223,7 @@ async def get_entry(call: Call) -> web.StreamResponse:
             name_of(canonical_name(*key)),
         )
 
-    return await send(call, 200, json_headers(), msgspec.json.encode(await call.perform(read)))
+    return json_answer(await call.perform(read))
 
 
 def _documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
@@ -276,7 +269,7 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
             ids = [parse_id(bytes_of(edit.name))]
             await access.update(session, key, lambda stream: stream_entries.delete(stream, ids))
         case RemoveEdit():
-            await elements.remove(session, key, _KINDS[edit.type], [bytes_of(edit.name)])
+            await elements.remove(session, key, TYPES[edit.type], [bytes_of(edit.name)])
         case ExpireEdit():
             await expiry.change(session, key, edit.ttl and session.now_ms() + 1000 * edit.ttl)
         case _:
@@ -288,7 +281,7 @@ async def _set(key: Key, edit: SetEdit, session: Session) -> bool:
     name = bytes_of(edit.name)
     if edit.type == "hyperloglog":
         return await entries.add_element(session, key, name, edit.exists)
-    kind = _KINDS[edit.type]
+    kind = TYPES[edit.type]
     seen = None if edit.seen is None else bytes_of(edit.seen)
     value = None if kind == SET else _value(session, edit.value)
     return await entries.set_member(session, key, kind, name, value, seen, edit.exists)

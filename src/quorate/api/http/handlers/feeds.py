@@ -11,12 +11,10 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from quorate.api.arguments import cursor
-from quorate.api.http.bodies import send
-from quorate.api.http.call import Call, answer_of, ask, json_answer, json_headers
+from quorate.api.http import parameters as p
+from quorate.api.http.call import Call, answer_of, ask, json_answer
 from quorate.api.http.documents import Name, SiblingDocument, name_of
 from quorate.api.http.handlers.siblings import documents_of
-from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import Problem
 from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data import feeds
@@ -31,14 +29,10 @@ CLOSING_CHECK_MS: Final = 1_000
 FAILING_MS_MAX: Final = 30_000
 """A stream ends if its polls have failed for this long. The client may then reach a healthier node."""
 
-CURSOR = Parameter(
-    "cursor", "query", "An earlier `cursor`, or `now`. Without it, the feed begins with all keys of the bucket.",
-    {"type": "string"}, partial(cursor, name="cursor"),
-)  # fmt: skip
-LAST_EVENT = Parameter(
-    "Last-Event-ID", "header", "Takes the place of `cursor`. Browsers send it when they reconnect.", {"type": "string"},
-    partial(cursor, name="Last-Event-ID"),
-)  # fmt: skip
+CURSOR = p.page_cursor("An earlier `cursor`, or `now`. Without it, the feed begins with all keys of the bucket.")
+LAST_EVENT = p.page_cursor(
+    "Takes the place of `cursor`. Browsers send it when they reconnect.", "Last-Event-ID", "header"
+)
 
 
 class ChangeDocument(msgspec.Struct, frozen=True):
@@ -78,7 +72,7 @@ async def get_changes(call: Call) -> web.StreamResponse:
         return await _stream(call, first or feeds.ChangesPage([], after, False))
     page = await _page(call, after)
     document = ChangesDocument(list(map(_document, page.changes)), page.cursor, page.more, page.incomplete)
-    return await send(call, 200, json_headers(), msgspec.json.encode(document))
+    return json_answer(document)
 
 
 async def _page(call: Call, after: str) -> feeds.ChangesPage:

@@ -7,17 +7,23 @@ whether clients should use this node.
 
 from __future__ import annotations
 
+from typing import Literal
+
+import msgspec
 from aiohttp import web
 
 from quorate.api.http.call import Call, json_answer, problem_answer
-from quorate.api.http.documents import HealthDocument
 from quorate.api.http.problems import Problem
 
-_WELL = HealthDocument("ok")
+
+class HealthDocument(msgspec.Struct, frozen=True):
+    """The response to a health check that has passed."""
+
+    status: Literal["ok"]
 
 
 async def healthz(call: Call) -> web.StreamResponse:
-    return json_answer(_WELL)
+    return json_answer(HealthDocument("ok"))
 
 
 async def readyz(call: Call) -> web.StreamResponse:
@@ -25,7 +31,7 @@ async def readyz(call: Call) -> web.StreamResponse:
     if lacking:
         # Return the problem instead of raising it, which would log every probe.
         return problem_answer(Problem("unavailable", lacking, {"Retry-After": "1"}), call.request_id)
-    return json_answer(_WELL)
+    return json_answer(HealthDocument("ok"))
 
 
 async def get_metrics(call: Call) -> web.StreamResponse:

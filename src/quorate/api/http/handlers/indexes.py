@@ -7,22 +7,19 @@ from functools import partial
 import msgspec
 from aiohttp import web
 
-from quorate.api.http.bodies import read_document, send
-from quorate.api.http.call import Call, ask, json_answer, json_headers
+from quorate.api.http.bodies import read_document
+from quorate.api.http.call import Call, ask, json_answer
 from quorate.api.http.documents import RangeEntry
 from quorate.api.http.handlers.buckets import entries_of
-from quorate.api.http.parameters import Parameter
+from quorate.api.http.parameters import Parameter, name_in_path
 from quorate.data import indexes
 from quorate.node.indexes.declarations import NAME_CHARACTERS_MAX, Index, IndexChange, IndexType
 
-INDEX = Parameter(
-    "index", "path", "The name of an index.", {"type": "string", "minLength": 1, "maxLength": NAME_CHARACTERS_MAX},
-    partial(bytes.decode, errors="replace"), "by_city",
-)  # fmt: skip
+INDEX = name_in_path("index", "The name of an index.", "by_city", NAME_CHARACTERS_MAX)
 CONDITIONS = (
-    Parameter("value", "query", "Only keys whose field has this value.", {"type": "string"}, bytes),
-    Parameter("from", "query", "Lower bound of the field, inclusive.", {"type": "string"}, bytes),
-    Parameter("to", "query", "Upper bound of the field, exclusive.", {"type": "string"}, bytes),
+    Parameter("value", "query", "Only keys whose field has this value."),
+    Parameter("from", "query", "Lower bound of the field, inclusive."),
+    Parameter("to", "query", "Upper bound of the field, exclusive."),
 )
 
 
@@ -76,5 +73,4 @@ async def query_index(call: Call) -> web.StreamResponse:
         options.get("partial", False),
     )
     page = await call.perform(partial(indexes.query, node=call.store, request=request))
-    document = QueryDocument(entries_of(page, request.values), page.cursor or None, page.incomplete)
-    return await send(call, 200, json_headers(), msgspec.json.encode(document))
+    return json_answer(QueryDocument(entries_of(page, request.values), page.cursor or None, page.incomplete))

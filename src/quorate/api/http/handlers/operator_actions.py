@@ -7,37 +7,126 @@ no plans for repair, abort and force, so this module makes them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
+from typing import Annotated
 
+import msgspec
 from aiohttp import web
 from msgspec import UNSET, convert, structs
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, ask, json_answer
-from quorate.api.http.documents import (
-    AbortRequest,
-    ForceRequest,
-    IntentDocument,
-    JoinRequest,
-    LeaveRequest,
-    Loses,
-    RelocateRequest,
-    RepairRequest,
-    ReplaceRequest,
-    WeightRequest,
-)
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
+from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX
 from quorate.node.membership.plans.losses import Loss
 from quorate.node.membership.workers import called
-from quorate.node.store import Admin, MembershipChange, Remedy
+from quorate.node.store import MembershipChange, Remedy
 
 ACCEPTED = 202
 _REFUSED = "refused"
+
+NodeName = Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
+Label = Annotated[str, msgspec.Meta(max_length=MEMBER_TEXT_CHARACTERS_MAX)]
+PlanId = Annotated[str, msgspec.Meta(pattern="^[0-9A-Za-z]{1,64}$")]
+Weight = Annotated[int, msgspec.Meta(ge=1, le=1_000)]
+
+
+class IntentDocument(msgspec.Struct, frozen=True):
+    """The plan of an action. Send its id as `commit` to start it."""
+
+    id: str
+    kind: str
+    ring_version: int
+    warnings: list[str]
+    losses: list[Loss] | msgspec.UnsetType = msgspec.UNSET
+    """For `force`, the buckets that would lose data."""
+    blocked: list[str] | msgspec.UnsetType = msgspec.UNSET
+    """For `force`, the reasons why it would be refused."""
+
+
+class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """An operator's action. Without `commit` it only returns a plan, and with `commit` it starts that plan."""
+
+    commit: PlanId | None = None
+    """The id of the plan that the same request returned without `commit`."""
+
+
+class JoinRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Join a candidate to the cluster, or all candidates in a region."""
+
+    node: NodeName | msgspec.UnsetType = msgspec.UNSET
+    region: Label | msgspec.UnsetType = msgspec.UNSET
+    """A region whose candidates all join. Give either this or `node`."""
+
+
+class Loses(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """An action that gives up members' data. If transactions could remain half-applied, it needs one of these
+    fields."""
+
+    delete_buckets: tuple[str, ...] = ()
+    """Delete all keys of these buckets in the same step."""
+    accept_partial_transactions: bool = False
+    """Keep all keys, even if some transactions are half-applied."""
+
+
+class _Removal(Loses, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    stopped: bool = False
+    """The member has stopped permanently, and data that only it holds is given up. This is refused if the member
+    answers."""
+    even_if_running: bool = False
+    """With `stopped`, proceed even if the member answers."""
+
+
+class LeaveRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Remove a member, or all members in a region."""
+
+    node: NodeName | msgspec.UnsetType = msgspec.UNSET
+    region: Label | msgspec.UnsetType = msgspec.UNSET
+    """A region whose members all leave. Give either this or `node`."""
+
+
+class ReplaceRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Replace a member with a candidate."""
+
+    node: NodeName
+    by: NodeName
+
+
+class WeightRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Change a member's share of the data."""
+
+    node: NodeName
+    weight: Weight
+
+
+class RelocateRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Change a member's host or zone."""
+
+    node: NodeName
+    host: Label = ""
+    zone: Label = ""
+
+
+class RepairRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Compare this node's replicas with all others, now."""
+
+    bucket: str | None = None
+    """Repair only this bucket."""
+
+
+class AbortRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Abort the change in progress."""
+
+
+class ForceRequest(Loses, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Remove permanently lost members without a majority."""
+
+    lost: Annotated[list[NodeName], msgspec.Meta(min_length=1, max_length=MEMBERS_MAX)]
+    even_if_running: bool = False
+    """Proceed even if the lost members answer."""
 
 
 async def join(call: Call) -> web.StreamResponse:
@@ -47,24 +136,17 @@ async def join(call: Call) -> web.StreamResponse:
 
 async def leave(call: Call) -> web.StreamResponse:
     request = await read_document(call, LeaveRequest)
-    node, region = _whom(request)
-    change = MembershipChange(
-        "leave", node, region, stopped=request.stopped, even_if_running=request.even_if_running, remedy=_remedy(request)
-    )
-    return await _grant(call, change, request.commit)
+    return await _remove(call, MembershipChange("leave", *_whom(request)), request)
 
 
 async def replace(call: Call) -> web.StreamResponse:
     request = await read_document(call, ReplaceRequest)
-    change = MembershipChange(
-        "replace",
-        request.node,
-        by=request.by,
-        stopped=request.stopped,
-        even_if_running=request.even_if_running,
-        remedy=_remedy(request),
-    )
-    return await _grant(call, change, request.commit)
+    return await _remove(call, MembershipChange("replace", request.node, by=request.by), request)
+
+
+async def _remove(call: Call, change: MembershipChange, how: _Removal) -> web.StreamResponse:
+    change = structs.replace(change, stopped=how.stopped, even_if_running=how.even_if_running, remedy=_remedy(how))
+    return await _grant(call, change, how.commit)
 
 
 async def weight(call: Call) -> web.StreamResponse:
@@ -129,11 +211,8 @@ async def force(call: Call) -> web.StreamResponse:
         losses = convert(cost["losses"], list[Loss])
         return json_answer(structs.replace(intent, warnings=[*warnings, *cost["warnings"]], losses=losses))
     _check_commit(request.commit, intent)
-
-    def begin(reply: Callable[[Admin | Failure], None]) -> None:
-        call.store.force(lost, reply, even_if_running, remedy)
-
-    return json_answer((await ask(begin, refused=_REFUSED)).document, ACCEPTED)
+    begin = partial(call.store.force, even_if_running=even_if_running, remedy=remedy)
+    return json_answer((await ask(begin, lost, refused=_REFUSED)).document, ACCEPTED)
 
 
 def _remedy(request: Loses) -> Remedy:

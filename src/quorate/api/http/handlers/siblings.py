@@ -10,6 +10,7 @@ their type.
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from email.utils import formatdate
 from functools import lru_cache
 from typing import Final
@@ -22,7 +23,7 @@ from xxhash import xxh3_64_hexdigest
 
 from quorate.api.http.bodies import send
 from quorate.api.http.call import JSON_TYPE, Call
-from quorate.api.http.documents import SiblingDocument, SiblingsDocument, timestamp
+from quorate.api.http.documents import SiblingDocument, SiblingsDocument
 from quorate.api.http.preconditions import byte_range, is_unchanged
 from quorate.api.http.problems import Problem
 from quorate.data.typed.typed_values import siblings_of
@@ -38,7 +39,6 @@ SAFE_HEADERS: Final = {
     "Content-Security-Policy": "sandbox; default-src 'none'",
     "Cross-Origin-Resource-Policy": "same-origin",
 }
-_encode = msgspec.json.Encoder().encode
 
 
 async def answer(call: Call, result: GetResult) -> web.StreamResponse:
@@ -46,7 +46,10 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
     siblings = siblings_of(result)
     token = encode_context(result.context)
     if not siblings:
-        raise _absent(token, bool(result.context.clock))
+        detail = "the key holds no value, and no replica knows of one"
+        if result.context.clock:
+            detail = "the key was deleted, or its value has expired"
+        raise Problem("not-found", detail, {"Quorate-Context": token}, context=token)
     multipart = len(siblings) > 1 and _prefers_multipart(call.request.headers.get("Accept", ""))
     tag = token if call.has_conditions and len(siblings) == 1 else _tag(result.context, siblings, multipart)
     headers = CIMultiDict(SAFE_HEADERS)
@@ -70,7 +73,7 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
         headers["Content-Type"] = f"{MULTIPART_TYPE}; boundary={boundary}"
         return await send(call, 300, headers, multipart_body(siblings, boundary))
     headers["Content-Type"] = JSON_TYPE
-    return await send(call, 300, headers, json_body(token, siblings))
+    return await send(call, 300, headers, msgspec.json.encode(SiblingsDocument(token, documents_of(siblings))))
 
 
 async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> web.StreamResponse:
@@ -89,9 +92,10 @@ async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> we
     return await send(call, 206, headers, value[part.start : part.stop])
 
 
-def json_body(token: str, siblings: list[Sibling]) -> bytes:
-    """Encode all siblings as one JSON document."""
-    return _encode(SiblingsDocument(token, documents_of(siblings)))
+def timestamp(unix_ms: int) -> str:
+    """Format a time as in RFC 3339, with milliseconds."""
+    moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
@@ -136,16 +140,6 @@ def _date_of_second(second: int) -> str:
 def http_date(unix_ms: int) -> str:
     """Format a time for an HTTP header, in whole seconds."""
     return _date_of_second(unix_ms // 1000)
-
-
-def _absent(token: str, known: bool) -> Problem:
-    """The 404 for a key without a value. `known` is True if the replicas have a trace of an earlier value."""
-    detail = (
-        "the key was deleted, or its value has expired"
-        if known
-        else "the key holds no value, and no replica knows of one"
-    )
-    return Problem("not-found", detail, {"Quorate-Context": token}, context=token)
 
 
 def _tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
