@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from quorate.adapters.transport import tcp
 from quorate.adapters.transport.tls import channel_of
 from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.messages import WriteReply
@@ -142,6 +143,43 @@ def test_of_two_that_dial_each_other_the_connection_of_the_higher_number_stays(
                 await over.wait()
             monkeypatch.undo()
             low.transport._open.popitem()
+            assert low.handler.connections_of(2) == high.handler.connections_of(1) == ["connected"]
+
+    run(main())
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("lead_iterations", [0, 2, 5, 10, 1_000])
+def test_a_delayed_attempt_ends_no_connection_that_is_in_use(
+    run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch, lead_iterations: int
+) -> None:
+    """While a link is cut, both sides dial. When it heals, their attempts succeed one after the other."""
+
+    async def main() -> None:
+        both = members()
+        low, high = Peer(1, both), Peer(2, both)
+        healed, genuine = asyncio.Event(), tcp.connect
+
+        async def connect(tls: Any, make: Any, host: str, port: int) -> None:
+            if (host, port) == _host_and_port(both[0]):
+                await healed.wait()
+            await genuine(tls, make, host, port)
+
+        monkeypatch.setattr(tcp, "connect", connect)
+        async with started(low, high):
+            attempt = high.transport._dialers[1]._task
+            low.transport._dialers[2].set_eager(True)
+            for _ in range(lead_iterations):
+                await asyncio.sleep(0)
+            healed.set()
+            await asyncio.wait([attempt])
+            await high.until_connected(1)
+            await low.until_connected(2)
+            async with asyncio.timeout(WAIT_SECONDS):
+                while low.transport._strangers or high.transport._strangers:  # noqa: ASYNC110 - no event reports this
+                    await asyncio.sleep(0)
+            high.transport.send(1, WriteReply(1, 0))
+            await low.until(lambda: low.handler.messages != [])
             assert low.handler.connections_of(2) == high.handler.connections_of(1) == ["connected"]
 
     run(main())

@@ -151,6 +151,7 @@ class PeerConnection:
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self.opened_ms = self._monotonic_ms()  # uvloop creates the protocol before it connects, which can take seconds.
         address = transport.get_extra_info("peername")
         if isinstance(address, tuple):
             self.remote = join_address(address[0], address[1])

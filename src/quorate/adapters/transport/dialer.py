@@ -86,8 +86,12 @@ class Dialer:
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
-        if self._task is not None:
-            self._task.cancel()
+        self.cancel_attempt()
+
+    def cancel_attempt(self) -> None:
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
 
     def connection_ended(self, lasted_ms: float) -> None:
         """Schedule a new attempt after the connection has ended, whichever side had opened it."""

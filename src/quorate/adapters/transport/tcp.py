@@ -6,7 +6,7 @@ they cannot reach it.
 Invariants:
 - `on_connected` and `on_disconnected` alternate for each member.
 - A peer's newest connection replaces its older one, which must be dead. If both sides dialled at the same time, both
-  keep the connection that the higher number opened.
+  keep the connection that the higher number opened, unless the other one is already in use.
 - If a second process with a member's identity connects, the first one stays as long as it answers a probe.
 - A removed member is disconnected, unless it lingers.
 - A candidate gets the identity of a member with a lost disk only at that member's address.
@@ -257,6 +257,11 @@ class TcpTransport:
         self._refusals.forget(_subject(number))
         self._ready[number] = connection
         self._displaced_since_ms = inf
+        if connection.dialled is None and number in self._dialers:
+            # An own attempt that succeeded later would replace this connection, and its requests in flight would fail.
+            self._dialers[number].cancel_attempt()
+            for attempt in self._handshakes_with(number):
+                attempt.end(None)
         log.info("connected with %s (member %d, %s)", peer.name, number, connection.remote)
         self._tell("on_connected", number)
 
@@ -332,12 +337,18 @@ class TcpTransport:
         connection.admit(number, self._counters.setdefault(number, PeerCounters()), self._roster.is_far(number))
 
     def _is_crossed(self, newer: PeerConnection, number: int) -> bool:
-        """True if both sides dialled at the same time, and the existing connection is the one to keep."""
-        older = self._ready.get(number)
-        if older is None or newer.opened_ms - older.opened_ms >= PEER_SILENCE_TIMEOUT_MS:
+        """True if both sides dialled at the same time, and the other connection is the one to keep."""
+        older, is_higher = self._ready.get(number), self._identity.number > number
+        if older is None:
+            return is_higher and newer.dialled is None and bool(self._handshakes_with(number))
+        if newer.opened_ms - older.opened_ms >= PEER_SILENCE_TIMEOUT_MS:
             return False
         by_us = older.dialled is not None
-        return by_us != (newer.dialled is not None) and by_us == (self._identity.number > number)
+        return by_us != (newer.dialled is not None) and by_us == is_higher
+
+    def _handshakes_with(self, number: int) -> list[PeerConnection]:
+        """The connections that this node has opened to a member, and that are not authenticated yet."""
+        return [one for one in self._strangers if one.dialled is not None and one.dialled.number == number]
 
     # Opening connections.
 
