@@ -509,7 +509,7 @@ class Node:
             **self.register_votes.handlers(),
             Introduction: lambda member, message, age_ms: self.introductions.on_introduction(member, message),
             IntroductionReply: on_reply,
-            Scan: self.storage.tails.after_applying(self.scanner.on_scan),
+            Scan: self.scanner.on_scan,
             ForwardGet: forwarded,
             ForwardPut: forwarded,
             ForwardExpiry: forwarded,

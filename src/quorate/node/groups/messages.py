@@ -12,7 +12,7 @@ from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import Body, Count, Hash, Number, StorageKey
 from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
-from quorate.node.consensus.register_types import Ballot
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 
 TERM_ENDS_MAX: Final = 4
 Voters = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=REPLICAS_MAX)]
@@ -123,6 +123,9 @@ class Accepted(GroupMessage, frozen=True, tag=203):
 
 class Hurry(GroupMessage, frozen=True, tag=204):
     """Asks a voter to lead the group if nobody does, and to make its entries stable now, because the sender waits."""
+
+    term: Ballot = NO_BALLOT
+    """The sender's highest term, if it is a voter that takes part."""
 
     is_light = True
 

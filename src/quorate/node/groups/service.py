@@ -17,6 +17,7 @@ from quorate.dynamo.ring.schemes import is_copied
 from quorate.dynamo.ring.view import Placement
 from quorate.node.buckets.live_buckets import RETIRED, LiveBuckets
 from quorate.node.consensus.register_store import Held
+from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.context import NodeContext
 from quorate.node.groups.executor import Executor, Job, fail, lacking_majority
 from quorate.node.groups.follower import Follower, check_term
@@ -342,9 +343,11 @@ class Groups:
         own = node.ports.number
         route = self.route(voters) or [voter for voter in in_leader_order(voters) if node.peers.connected(voter)]
         # A node that is no voter cannot know who leads, so it asks them all.
-        for member in route[:1] if own in voters and self.takes_part() else route:
+        is_voter = own in voters and self.takes_part()
+        for member in route[:1] if is_voter else route:
             if member != own:
-                node.peers.send(member, Hurry(self._version, voters))
+                term = self._store.of(voters).promised if is_voter else NO_BALLOT
+                node.peers.send(member, Hurry(self._version, voters, term))
             elif self.takes_part():
                 self._group(voters).hurry(own)
 
@@ -368,6 +371,8 @@ class Groups:
     def _look_at(self, group: Group, now_ms: float) -> None:
         tail, own = group.tail, self._node.ports.number
         silent_ms = now_ms - group.heard_ms - 2 * self._node.peers.patience_ms(tail.voters)
+        if group.leader is None and not any(self._node.peers.connected(one) for one in tail.voters if one != own):
+            self._store.fail_readers(tail)  # Their coordinators then ask other replicas.
         if group.leader is not None or silent_ms < SILENT_MS:
             if self._store.is_awaited(tail) or not self._store.remembers(tail):
                 self._hurry(tail.voters)
@@ -455,5 +460,11 @@ class Groups:
             group.on_term(term)
 
     def _on_hurry(self, member: int, message: Hurry, group: Group, age_ms: float) -> None:
-        if group.leader is not None or self.known_leader(message.voters) in (0, self._node.ports.number, member):
+        """A voter that knows the leader and still asks this node cannot reach the leader. This node reaches both, so
+        it takes over. A voter with an older term is sent the current one."""
+        tail, version = group.tail, message.ring_version
+        has_no_leader = self.known_leader(tail.voters) in (0, self._node.ports.number, member)
+        if group.leader is not None or has_no_leader or message.term >= tail.promised:
             group.hurry(member)
+        elif member in tail.voters and tail.promised.ring_version == version:
+            self._node.peers.send(member, Accepted(version, tail.voters, tail.promised, 0, tail.last, True))

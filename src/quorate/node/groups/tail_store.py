@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -21,7 +21,6 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.records import RecordStore
-from quorate.net.dispatch import Handler
 from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.groups.messages import Entry
@@ -250,14 +249,6 @@ class TailStore:
     def applied(self, bucket: bytes) -> Wait[bool]:
         return Wait(partial(self.when_applied, bucket))
 
-    def after_applying(self, handler: Handler) -> Handler:
-        """Wrap the handler of a message with a `bucket`. If that cannot be applied, the sender gets no answer."""
-
-        def handle(member: int, message: Any, age_ms: float) -> None:
-            self.when_applied(message.bucket, lambda done: handler(member, message, age_ms) if done else None)
-
-        return handle
-
     def _wait(self, tails: list[Tail], then: Callable[[bool], None]) -> None:
         for tail in tails:
             self.apply(tail, tail.stable)
@@ -271,6 +262,12 @@ class TailStore:
 
     def is_awaited(self, tail: Tail) -> bool:
         return any(tail in reader.ends for reader in self.readers)
+
+    def fail_readers(self, tail: Tail) -> None:
+        for reader in self.readers:
+            if tail in reader.ends:
+                reader.ends_ms = 0.0
+        self.wake_readers()
 
     def wake_readers(self) -> None:
         """Apply what readers wait for, as far as it is stable, and answer those that are done or out of time."""

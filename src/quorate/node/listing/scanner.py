@@ -176,10 +176,13 @@ class Scanner:
         )
 
     def on_scan(self, member: int, message: Scan, age_ms: float) -> None:
+        self._storage.tails.when_applied(message.bucket, partial(self._answer, member, message, age_ms))
+
+    def _answer(self, member: int, message: Scan, age_ms: float, is_applied: bool) -> None:
         if not is_current(self._node.parts, member, message, age_ms, _empty_reply):
             return
         scheme = max(self._view.listed(message.bucket), key=lambda view: view.n_max).scheme
-        if any(
+        if not is_applied or any(
             self._node.bootstrap.may_lack_keys(position.partition, scheme)
             or self.abstains(position.partition, message.bucket)
             for position in message.positions

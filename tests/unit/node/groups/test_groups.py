@@ -95,6 +95,38 @@ def test_a_cut_link_to_the_leader_causes_no_takeover():
     assert cluster.leaders() == [1] and not cluster.count(Prepare)
 
 
+def with_an_entry_at_node_2(leader):
+    """Node 2 has accepted a write, and has not learned that it is decided."""
+    cluster = GroupCluster()
+    cluster.nodes[leader].groups.groups[GROUP].take_over()
+    cluster.world.run(200)
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept) and target != 2
+    assert cluster.client(leader).call("SET", "b:new", 1) == b"OK"
+    cluster.drops = lambda sender, target, message: False
+    assert cluster.nodes[2].storage.tails.of(GROUP).recent
+    return cluster
+
+
+@pytest.mark.parametrize("former", [1, 3], ids=["knows the leader", "has missed the takeover"])
+def test_a_listing_does_not_wait_for_a_leader_behind_a_cut_link(former):
+    cluster = with_an_entry_at_node_2(former)
+    cluster.cut(1, 2)
+    cluster.nodes[1].groups.groups[GROUP].take_over()
+    cluster.world.run(3)
+    began_ms = cluster.world.now_ms
+    assert cluster.client(2).call("KEYS", "b:new*") == [b"b:new"]
+    assert cluster.world.now_ms - began_ms < 100
+    assert cluster.leaders() == [3]
+
+
+def test_a_voter_without_other_voters_keeps_no_reader_waiting():
+    cluster, outcomes = with_an_entry_at_node_2(1), []
+    cluster.isolate(2)
+    cluster.nodes[2].storage.tails.when_applied(b"b", outcomes.append)
+    cluster.world.run(100)
+    assert outcomes == [False]
+
+
 @pytest.mark.parametrize("after_ms", range(9))
 @pytest.mark.parametrize("commands", [TRANSFER, [("INCRBY", "c:y", 3)]], ids=["two keys", "one key"])
 def test_the_death_of_the_leader_causes_no_error(after_ms, commands):
