@@ -8,7 +8,7 @@ import pytest
 from tools.reference.kv_commands import SYNTAX
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.commands.native import admin, kv, ranges
+from quorate.api.resp.commands.native import kv, queries
 from tests.documents import DOCS
 from tests.foreign.software import SOFTWARE
 
@@ -23,8 +23,8 @@ def test_the_described_commands_exist() -> None:
         ("KV.GET", kv._GET_OPTIONS),
         ("KV.PUT", kv._PUT_OPTIONS),
         ("KV.DEL", kv._DEL_OPTIONS),
-        ("KV.KEYS", admin._KEYS_OPTIONS),
-        ("KV.RANGE", ranges._RANGE_OPTIONS),
+        ("KV.KEYS", queries._KEYS_OPTIONS),
+        ("KV.RANGE", queries._RANGE_OPTIONS),
     ],
 )
 def test_the_syntax_has_every_option(name: str, options: dict[bytes, object]) -> None:

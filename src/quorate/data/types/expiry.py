@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Failed, Session
-from quorate.data.ttls import NEVER, TTL_MS_MAX
+from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import elements, generic, strings
 from quorate.node.crdt.changes import ALWAYS
 from quorate.node.store import ExpiryRequest
@@ -31,11 +31,6 @@ async def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int 
     if expiry_ms <= now_ms and not conditions:
         return bool(await generic.delete(session, [key]))
     return await change(session, key, max(1, min(expiry_ms, now_ms + TTL_MS_MAX)), conditions)
-
-
-async def persist(session: Session, key: Key) -> bool:
-    """Remove the key's TTL, and return whether it had one."""
-    return await change(session, key, NEVER)
 
 
 async def change(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:

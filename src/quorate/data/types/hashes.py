@@ -96,10 +96,6 @@ async def assign_if_absent(session: Session, key: Key, field: bytes, value: byte
     return ADDED in await elements.assign(session, key, HASH, [(field, value)], IF_ABSENT)
 
 
-async def remove(session: Session, key: Key, fields: Iterable[bytes]) -> int:
-    return await elements.remove(session, key, HASH, fields)
-
-
 async def add(session: Session, key: Key, field: bytes, amount: float, expiry_ms: int = BUCKET) -> int | bytes:
     """Add to the number in a field. Returns the sum, as `counters.add` does."""
     total = await elements.add(session, key, HASH + field, amount, expiry_ms=expiry_ms)

@@ -65,7 +65,7 @@ async def in_range(session: Session, key: Key, first: int = 0, last: int = -1) -
 async def positions(
     session: Session, key: Key, value: bytes, backwards: bool, compared_max: int, found_max: int = 0
 ) -> list[int]:
-    """Return up to `found_max` indexes of `element` among the first or last `compared_max` elements. Zero means no
+    """Return up to `found_max` indexes of `value` among the first or last `compared_max` elements. Zero means no
     limit."""
     found = await _search(session, key, value, backwards, found_max, compared_max)
     return await slices.mapped(session, found, lambda part: [index for index, _ in part])
@@ -103,14 +103,6 @@ async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, onl
     changes = (_assigned(end + step * at, value) for at, value in enumerate(new, 1))
     await _write(session, key, await slices.collected(session, changes))
     return length + len(new)
-
-
-@read_modify_write
-async def pop(session: Session, key: Key, count: int, left: bool) -> list[bytes] | None:
-    """Remove and return up to `count` elements from one end. Returns None if the list does not exist."""
-    taken, length = await read_end(session, key, count, left)
-    await _write(session, key, _removed(taken))
-    return [_value_of(element) for element in taken] if length else None
 
 
 @read_modify_write
@@ -152,7 +144,7 @@ async def trim(session: Session, key: Key, first: int, last: int) -> None:
 
 @read_modify_write
 async def remove(session: Session, key: Key, value: bytes, count: int) -> int:
-    """Remove `count` occurrences of `element`: from the tail if it is negative, and all if it is 0. Returns how
+    """Remove `count` occurrences of `value`: from the tail if it is negative, and all if it is 0. Returns how
     many."""
     found = await _search(session, key, value, count < 0, min(abs(count) or CHANGES_MAX, CHANGES_MAX))
     _check_count(len(found))
@@ -162,7 +154,7 @@ async def remove(session: Session, key: Key, value: bytes, count: int) -> int:
 
 @read_modify_write
 async def insert(session: Session, key: Key, pivot: bytes, value: bytes, after: bool) -> int:
-    """Insert `element` next to `pivot`. Returns the new length, 0 if there is no list, or -1 if it lacks the pivot."""
+    """Insert `value` next to `pivot`. Returns the new length, 0 if there is no list, or -1 if it lacks the pivot."""
     found = await _search(session, key, pivot, False, 1)
     size = await length(session, key)
     if not found:
@@ -173,7 +165,7 @@ async def insert(session: Session, key: Key, pivot: bytes, value: bytes, after: 
 
 
 async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[Change]:
-    """Return the changes that give `element` the index `at`. If no place is free there, the elements on the
+    """Return the changes that give `value` the index `at`. If no place is free there, the elements on the
     shorter side move outwards by one."""
     members, size = await _open(session, key)
     if 0 < at < size and cast(Store, session.database.store).level() >= _FRACTIONS_LEVEL:

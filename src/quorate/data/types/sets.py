@@ -24,10 +24,6 @@ async def add(session: Session, key: Key, members: Iterable[bytes]) -> int:
     return (await elements.assign(session, key, SET, [(member, None) for member in members])).count(ADDED)
 
 
-async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
-    return await elements.remove(session, key, SET, members)
-
-
 async def pop(session: Session, key: Key, count: int) -> list[bytes]:
     """Remove up to `count` random members."""
 
@@ -68,15 +64,10 @@ async def _move(session: Session, source: Key, target: Key, member: bytes) -> bo
     moves.begin(session, source, target)
     await add(session, target, [member])
     if session.workspace:
-        await remove(session, source, [member])
+        await elements.remove(session, source, SET, [member])
     else:
         await moves.remove(session, source, found)
     return True
-
-
-async def combined(session: Session, keys: Sequence[Key], operator: algebra.Operator) -> list[bytes]:
-    """Combine the sets from the first to the last."""
-    return await algebra.of_names(session, keys, SET, operator)
 
 
 async def store_combined(session: Session, target: Key, keys: Sequence[Key], operator: algebra.Operator) -> int:

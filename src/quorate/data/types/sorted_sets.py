@@ -92,10 +92,6 @@ async def add(
     return None if score is None else score_in(score)
 
 
-async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
-    return await elements.remove(session, key, SORTED_SET, members)
-
-
 async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Entry]:
     """Remove up to `count` members with the lowest or highest scores."""
 
@@ -216,7 +212,7 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
                 return len(span)
     entries = await entries_in(session, key, chosen, to_write=True)
     if not entries or not session.coordinates_edits(key) or (isinstance(chosen, Between) and chosen.by_name):
-        return await remove(session, key, [member for _, member in entries]) if entries else 0
+        return await elements.remove(session, key, SORTED_SET, [member for _, member in entries]) if entries else 0
     # A member stays if another client has moved it out of the range since the read.
     bounds = b"".join(map(score_of, _scores_within(chosen, entries)))
     changes = (Change(REMOVE, SORTED_SET + member, bounds, IF_SCORE_WITHIN) for _, member in entries)

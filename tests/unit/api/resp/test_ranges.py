@@ -68,7 +68,7 @@ def test_values_are_what_a_get_replies() -> None:
         (["events:{alice"], "only keys that share a tag"),
         (["{alice}", "LIMIT", "1001"], "LIMIT must be from 1 to 1000"),
         (["{alice}", "FROM", "k" * (KEY_BYTES_MAX + 1)], f"FROM has at most {KEY_BYTES_MAX} bytes"),
-        (["{alice}", "AFTER", "k"], "unknown option 'AFTER'; there are: FROM, TO, LIMIT, REV, VALUES, CURSOR, TIMEOUT"),
+        (["{alice}", "AFTER", "k"], "unknown option 'AFTER'; there are: FROM, TO, REV, VALUES, LIMIT, CURSOR, TIMEOUT"),
     ],
 )
 def test_wrong_input_is_named(arguments: list[str], message: str) -> None:

@@ -15,8 +15,8 @@ from quorate.api.resp.commands import (
     cluster,
     connection,
     expiry,
-    functions,
     generic,
+    geo,
     hashes,
     hyperloglogs,
     info,
@@ -26,15 +26,15 @@ from quorate.api.resp.commands import (
     pubsub,
     scripts,
     sets,
+    sorted_sets,
     streams,
     strings,
     transactions,
-    zsets,
 )
 
-_ON_DATA = (strings, bitmaps, hashes, sets, zsets, lists, blocking, streams, hyperloglogs, expiry, generic, all_keys)
-_ON_SCRIPTS = (scripts, functions)
-_MODULES = (native, *_ON_DATA, clients, cluster, connection, transactions, *_ON_SCRIPTS, pubsub, introspection, info)
+_TYPES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
+_KEYS = (expiry, generic, all_keys)
+_MODULES = (native, *_TYPES, *_KEYS, clients, cluster, connection, transactions, scripts, pubsub, introspection, info)
 
 
 def _table(commands: list[Command]) -> dict[bytes, Command]:

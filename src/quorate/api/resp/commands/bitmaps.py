@@ -9,7 +9,7 @@ from typing import Final, Literal
 
 from quorate.api.arguments import integer
 from quorate.api.resp import long_replies, replies
-from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
+from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import integer_amount
 from quorate.base.errors import CallerError
@@ -110,15 +110,12 @@ def _field(verb: bytes, given: list[bytes]) -> Field:
     return Field("set" if verb == b"SET" else "add", offset, width, signed, integer_amount(given[2]))
 
 
-def _bitfield(read_only: bool) -> DataCommand:
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        fields = await slices.collected(call, _fields(arguments), bitmaps.FIELDS_PER_STEP)
-        if read_only and any(field.action != "get" for field in fields):
-            raise CallerError("BITFIELD_RO only supports the GET subcommand")
-        results = await bitmaps.apply(call, call.key(arguments[1]), fields)
-        return await long_replies.array(call, results, lambda result: replies.encode(result, call.resp3))
-
-    return run
+async def bitfield(call: Call, arguments: list[bytes]) -> bytes:
+    fields = await slices.collected(call, _fields(arguments), bitmaps.FIELDS_PER_STEP)
+    if arguments[0].upper() == b"BITFIELD_RO" and any(field.action != "get" for field in fields):
+        raise CallerError("BITFIELD_RO only supports the GET subcommand")
+    results = await bitmaps.apply(call, call.key(arguments[1]), fields)
+    return await long_replies.array(call, results, lambda result: replies.encode(result, call.resp3))
 
 
 COMMANDS = [
@@ -129,6 +126,6 @@ COMMANDS = [
     on_keys(
         "bitop", bitop, 4, ANY_NUMBER, "Combine values bit by bit, and store the result", WRITE, _GROUP, (2, -1, 1)
     ),
-    on_key("bitfield", _bitfield(False), 2, ANY_NUMBER, "Read and change integers in a value", WRITE, _GROUP),
-    on_key("bitfield_ro", _bitfield(True), 2, ANY_NUMBER, "Read integers in a value", READ, _GROUP),
+    on_key("bitfield", bitfield, 2, ANY_NUMBER, "Read and change integers in a value", WRITE, _GROUP),
+    on_key("bitfield_ro", bitfield, 2, ANY_NUMBER, "Read integers in a value", READ, _GROUP),
 ]

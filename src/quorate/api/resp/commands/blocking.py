@@ -14,7 +14,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.blocked import Request, Taken, blocking, pause_among_keys
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
-from quorate.api.resp.commands.zsets import scores
+from quorate.api.resp.commands.sorted_sets import pairs_reply
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.api.resp.pops import taking
 from quorate.base.errors import CallerError
@@ -63,7 +63,7 @@ def _one(taken: queues.Popped, resp3: bool) -> list[bytes]:
 def _many(taken: queues.Popped, resp3: bool) -> list[bytes]:
     if taken.kind == LIST:
         return [replies.bulks(list(taken.values))]
-    return [scores.pairs(taken.entries, resp3)]
+    return [pairs_reply(taken.entries, resp3)]
 
 
 def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, encode: Encode) -> Request:

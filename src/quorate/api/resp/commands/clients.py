@@ -1,27 +1,37 @@
-"""CLIENT, which names, lists, unblocks and disconnects the clients of this node, or with `as_redis` of all nodes."""
+"""CLIENT, which names, lists, unblocks and disconnects the clients of this node, or with `as_redis` of all nodes.
+
+With CLIENT TRACKING, clients keep caches of their own (`api.resp.tracking`).
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Final, cast
 
 from quorate.api.arguments import integer
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
-from quorate.api.resp.commands import caching
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.options import INTEGER_MAX, clauses, integer_amount
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED
+from quorate.api.resp.tracking import Tracker, member_of
+from quorate.base import limits
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_NAME_BYTES_MAX
+from quorate.node.notifications.protocol import LEVEL, NEEDS_LEVEL, TRACKS
 
 _FILTERS: Final = dict.fromkeys((b"ID", b"TYPE", b"USER", b"ADDR", b"LADDR", b"SKIPME", b"MAXAGE"), 1)
 _TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _UNBLOCKED: Final = replies.error("UNBLOCKED", "client unblocked via CLIENT UNBLOCK")
 _NO_SUCH_CLIENT: Final = replies.error("ERR", "No such client")
 _KNOWN: Final = "SETINFO, SETNAME, GETNAME, ID, INFO, LIST, KILL, UNBLOCK, REPLY, TRACKING, CACHING, NO-EVICT, NO-TOUCH"
+_TRACKING_FLAGS: Final = (b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP")
+_NO_TARGET: Final = "The client ID you want redirect to does not exist, or belongs to another user"
+_AGAIN: Final = "before disabling tracking for this client, and then re-enabling it with a different mode"
 
 
 def client(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -29,7 +39,7 @@ def client(connection: RespConnection, arguments: list[bytes]) -> None:
     account = connection.account
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"TRACKING", mode, *options] if mode.upper() == b"ON":
-            caching.turn_on(connection, options)
+            _start_tracking(connection, options)
         case [b"LIST", *_] as question:
             _on_all_nodes(connection, question, lambda lines: replies.bulk(b"".join(lines)))
         case [b"KILL", address]:
@@ -85,11 +95,11 @@ def _reply(connection: RespConnection, action: bytes, rest: list[bytes]) -> byte
         case [b"TRACKING", mode, *_] if mode.upper() == b"OFF":
             connection.end_tracking()
         case [b"CACHING", choice]:
-            caching.caching(connection.tracker, choice.upper())
+            _set_caching(connection.tracker, choice.upper())
         case [b"GETREDIR"]:
-            return replies.integer(caching.redirect_of(connection.tracker))
+            return replies.integer(_redirect_of(connection.tracker))
         case [b"TRACKINGINFO"]:
-            return replies.encode(caching.describe(connection.tracker), connection.resp3)
+            return replies.encode(_tracking_info(connection.tracker), connection.resp3)
         case [b"REPLY", mode] if mode.upper() in replies.REPLY_MODES:
             connection.muting = connection.muting or replies.Muting()
             return replies.REPLY_MODES[mode.upper()]
@@ -130,7 +140,7 @@ def _line(connection: RespConnection) -> bytes:
         f"argv-mem=0 multi-mem={0 if queued is None else queued.held_bytes} obl=0 oll={len(connection.pending)} "
         f"omem={connection.held_bytes} tot-mem={connection.waiting_bytes()} "
         f"cmd={'NULL' if usage is None else usage.name} user={connection.account.name} "
-        f"redir={caching.redirect_of(connection.tracker)} resp={3 if connection.resp3 else 2} "
+        f"redir={_redirect_of(connection.tracker)} resp={3 if connection.resp3 else 2} "
         f"lib-name={connection.library.get(b'lib-name', '')} lib-ver={connection.library.get(b'lib-ver', '')}\n"
     ).encode()
 
@@ -193,4 +203,101 @@ def _unblock(other: RespConnection | None, how: bytes, user: bytes) -> list[byte
     return [b"OK"]
 
 
-COMMANDS = [Command("client", client, 2, ANY_NUMBER, "Manage client connections", CONNECTION, group="connection")]
+# Tracking.
+
+
+def _start_tracking(connection: RespConnection, words: list[bytes]) -> None:
+    """CLIENT TRACKING ON [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN | OPTOUT] [NOLOOP]"""
+    server = connection.server
+    if server.store.level() < LEVEL:
+        raise CallerError(NEEDS_LEVEL)
+    given = list(clauses(words, 0, {b"REDIRECT": 1, b"PREFIX": 1, **dict.fromkeys(_TRACKING_FLAGS, 0)}))
+    options = {name for name, _ in given if name in _TRACKING_FLAGS}
+    redirects = [integer(values[0], "the client id", 1, INTEGER_MAX) for name, values in given if name == b"REDIRECT"]
+    if len(redirects) > 1:
+        raise CallerError("A client can only redirect to a single other client")
+    prefixes = _checked_prefixes(connection.tracker, options, [one[0] for name, one in given if name == b"PREFIX"])
+    pending, account = connection.pending_reply(), connection.account
+    connection.runs_alone = True  # Later reads must wait until all nodes report their writes.
+
+    def finish(reply: bytes) -> None:
+        connection.runs_alone = False
+        pending.fill(reply)
+
+    def start() -> None:
+        tracker = connection.tracker = server.tracking.trackers.setdefault(connection.number, Tracker(connection))
+        tracker.options, tracker.prefixes, tracker.redirect = options, prefixes, sum(redirects)
+        if prefixes:
+            server.tracking.broadcasts[connection.number] = tracker
+
+        def ready() -> None:
+            tracker.is_ready = True
+            finish(replies.OK)
+
+        server.store.notifications.listen(TRACKS, ready)
+
+    def on_target(users: list[bytes] | Failure) -> None:
+        if isinstance(users, Failure):
+            finish(replies.failure(users))
+        elif connection.open and users and (account.everything or users == [account.name.encode()]):
+            start()
+        else:
+            finish(replies.error("ERR", _NO_TARGET))
+
+    if not redirects:
+        start()
+    elif member_of(redirects[0]) == server.store.self_number():
+        on_target(server.answer([b"USER", b"%d" % redirects[0]]))
+    else:
+        server.store.notifications.ask([b"USER", b"%d" % redirects[0]], on_target, member_of(redirects[0]))
+
+
+def _checked_prefixes(tracker: Tracker | None, options: set[bytes], added: list[bytes]) -> list[bytes]:
+    """Return all prefixes of a client with BCAST, or none. Raises `CallerError` for contradictory options."""
+    before = options if tracker is None else tracker.options
+    if added and b"BCAST" not in options:
+        raise CallerError("PREFIX option requires BCAST mode to be enabled")
+    if (b"BCAST" in before) != (b"BCAST" in options):
+        raise CallerError(f"You can't switch BCAST mode on/off {_AGAIN}")
+    if b"BCAST" in options and options & {b"OPTIN", b"OPTOUT"}:
+        raise CallerError("OPTIN and OPTOUT are not compatible with BCAST")
+    if {b"OPTIN", b"OPTOUT"} <= options:
+        raise CallerError("You can't use both OPTIN and OPTOUT")
+    if {b"OPTIN", b"OPTOUT"} <= options | before:
+        raise CallerError(f"You can't switch OPTIN/OPTOUT mode {_AGAIN}")
+    prefixes = sorted({*added, *([] if tracker is None else tracker.prefixes)})
+    if len(prefixes) > limits.TRACKED_PREFIXES_MAX or any(len(one) > limits.KEY_BYTES_MAX for one in added):
+        raise CallerError(f"a client has at most {limits.TRACKED_PREFIXES_MAX} prefixes, each no longer than a key")
+    for shorter, longer in pairwise(prefixes):
+        if longer.startswith(shorter):
+            raise CallerError(f"Prefix '{replies.shown(longer)}' overlaps with '{replies.shown(shorter)}'")
+    return prefixes or [b""] * (b"BCAST" in options)
+
+
+def _set_caching(tracker: Tracker | None, choice: bytes) -> None:
+    """CLIENT CACHING YES | NO"""
+    mode = {b"YES": b"OPTIN", b"NO": b"OPTOUT"}.get(choice)
+    if mode is None:
+        raise CallerError("syntax error; CLIENT CACHING takes YES or NO")
+    if tracker is None or mode not in tracker.options:
+        raise CallerError(f"CLIENT CACHING {choice.decode()} needs tracking in {mode.decode()} mode")
+    tracker.caching = True
+
+
+def _redirect_of(tracker: Tracker | None) -> int:
+    return -1 if tracker is None else tracker.redirect
+
+
+def _tracking_info(tracker: Tracker | None) -> dict[str, object]:
+    """CLIENT TRACKINGINFO"""
+    if tracker is None:
+        return {"flags": ["off"], "redirect": -1, "prefixes": []}
+    flags = [b"on", *[flag.lower() for flag in _TRACKING_FLAGS if flag in tracker.options]]
+    flags += [b"caching-yes" if b"OPTIN" in tracker.options else b"caching-no"] * tracker.caching
+    flags += [b"broken_redirect"] * tracker.is_broken
+    return {"flags": flags, "redirect": tracker.redirect, "prefixes": tracker.prefixes}
+
+
+COMMANDS = [
+    Command("client", client, 2, ANY_NUMBER, "Manage client connections", CONNECTION, group="connection"),
+]

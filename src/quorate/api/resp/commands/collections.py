@@ -38,6 +38,13 @@ def containing(kind: bytes) -> DataCommand:
     return run
 
 
+def removing(kind: bytes) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        return replies.integer(await elements.remove(call, call.key(arguments[1]), kind, arguments[2:]))
+
+    return run
+
+
 def counting_common(kinds: bytes) -> DataCommand:
     """SINTERCARD or ZINTERCARD numkeys key [key …] [LIMIT n]"""
 

@@ -6,6 +6,7 @@ Programs use huge TTLs to mean "never", so a TTL above `TTL_MS_MAX` is shortened
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from quorate.api.arguments import Convert, integer, integer_option
@@ -57,16 +58,12 @@ def expiry_of(options: dict[bytes, Any], now_ms: int) -> int:
     return min(expiry_ms, now_ms + TTL_MS_MAX)
 
 
-def _showing_ttl(shown: Callable[[int, int], int]) -> DataCommand:
-    """Build a command like TTL. For a key that expires, it replies with `shown(expiry_ms, now_ms)`."""
-
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        expiry_ms = await expiry.get(call, call.key(arguments[1]))
-        if expiry_ms is None:
-            return replies.integer(_ABSENT)
-        return replies.integer(_FOR_EVER if expiry_ms == NEVER else shown(expiry_ms, call.now_ms()))
-
-    return run
+async def show_ttl(call: Call, arguments: list[bytes], shown: Callable[[int, int], int]) -> bytes:
+    """TTL and its variants. For a key that expires, it replies with `shown(expiry_ms, now_ms)`."""
+    expiry_ms = await expiry.get(call, call.key(arguments[1]))
+    if expiry_ms is None:
+        return replies.integer(_ABSENT)
+    return replies.integer(_FOR_EVER if expiry_ms == NEVER else shown(expiry_ms, call.now_ms()))
 
 
 def _expire(unit_ms: int, absolute: bool) -> DataCommand:
@@ -96,7 +93,7 @@ def _conditions(options: list[bytes]) -> int:
 
 
 async def persist(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await expiry.persist(call, call.key(arguments[1])))
+    return replies.integer(await expiry.change(call, call.key(arguments[1]), NEVER))
 
 
 async def getex(call: Call, arguments: list[bytes]) -> bytes:
@@ -109,10 +106,10 @@ async def getex(call: Call, arguments: list[bytes]) -> bytes:
     return replies.optional(await expiry.get_and_change(call, key, expiry_ms), call.resp3)
 
 
-_ttl: Final = _showing_ttl(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms + 500) // 1000)
-_pttl: Final = _showing_ttl(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms))
-_expiretime: Final = _showing_ttl(lambda expiry_ms, _: (expiry_ms + 500) // 1000)
-_pexpiretime: Final = _showing_ttl(lambda expiry_ms, _: expiry_ms)
+_ttl: Final = partial(show_ttl, shown=lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms + 500) // 1000)
+_pttl: Final = partial(show_ttl, shown=lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms))
+_expiretime: Final = partial(show_ttl, shown=lambda expiry_ms, _: (expiry_ms + 500) // 1000)
+_pexpiretime: Final = partial(show_ttl, shown=lambda expiry_ms, _: expiry_ms)
 
 COMMANDS = [
     on_key("ttl", _ttl, 2, 2, "Seconds until the value expires", READ, _GROUP),

@@ -11,7 +11,7 @@ from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.commands import plain
-from quorate.api.resp.commands.collections import containing, counting, sampling, scanning
+from quorate.api.resp.commands.collections import containing, counting, removing, sampling, scanning
 from quorate.api.resp.commands.expiry import UNITS_MS, invalid_time
 from quorate.api.resp.options import INTEGER_MAX, flag, float_amount, integer_amount, parse_options
 from quorate.base.errors import CallerError
@@ -49,10 +49,6 @@ async def hmset(call: Call, arguments: list[bytes]) -> bytes:
 
 async def hsetnx(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await hashes.assign_if_absent(call, call.key(arguments[1]), arguments[2], arguments[3]))
-
-
-async def hdel(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await hashes.remove(call, call.key(arguments[1]), arguments[2:]))
 
 
 def _add(parse: Callable[[bytes], float]) -> DataCommand:
@@ -164,9 +160,8 @@ async def hpersist(call: Call, arguments: list[bytes]) -> bytes:
             else:
                 yield _FOR_EVER if name in fields else _ABSENT
 
-    return await long_replies.array(
-        call, await hashes.edit(call, call.key(arguments[1]), names, editor), replies.integer
-    )
+    results = await hashes.edit(call, call.key(arguments[1]), names, editor)
+    return await long_replies.array(call, results, replies.integer)
 
 
 def _showing_ttl(unit: bytes) -> DataCommand:
@@ -242,7 +237,7 @@ COMMANDS = [
     on_key("hlen", counting(HASH), 2, 2, "How many fields a hash has", READ, _GROUP),
     on_key("hexists", containing(HASH), 3, 3, "Whether a hash has a field", READ, _GROUP),
     on_key("hstrlen", hstrlen, 3, 3, "The size of a field's value in bytes", READ, _GROUP),
-    on_key("hdel", hdel, 3, VERY_MANY, "Remove fields of a hash", WRITE, _GROUP),
+    on_key("hdel", removing(HASH), 3, VERY_MANY, "Remove fields of a hash", WRITE, _GROUP),
     on_key("hincrby", _add(integer_amount), 4, 4, "Add to the number in a field", WRITE, _GROUP),
     on_key("hincrbyfloat", _add(float_amount), 4, 4, "Add a fraction to the number in a field", WRITE, _GROUP),
     on_key("hrandfield", _hrandfield, 2, ANY_NUMBER, "Random fields of a hash", READ, _GROUP),

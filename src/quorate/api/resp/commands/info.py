@@ -103,11 +103,8 @@ def _processor(server: RespListener, account: Account) -> Fields:
 def _commands(server: RespListener, account: Account) -> Fields:
     counts, fields = _since_reset(server), Fields()
     for name in sorted(server.command_log.usages):
-        calls, total_us, rejected = (
-            counts[f"calls {name}"],
-            1000 * counts[f"total_ms {name}"],
-            counts[f"rejected {name}"],
-        )
+        calls, rejected = counts[f"calls {name}"], counts[f"rejected {name}"]
+        total_us = 1000 * counts[f"total_ms {name}"]
         if calls or rejected:
             fields[f"cmdstat_{name}"] = (
                 f"calls={calls},usec={int(total_us)},usec_per_call={total_us / max(1, calls):.2f},"

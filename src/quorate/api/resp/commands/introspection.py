@@ -14,6 +14,7 @@ from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.commands.info import reset_counts
 from quorate.api.resp.commands.refused import REASONS
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.options import INTEGER_MAX
 from quorate.base.databases import DATABASES
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -31,6 +32,8 @@ _ENTRIES_MAX = 4_096
 
 
 _KEYSPACE_EVENTS: Final = "notify-keyspace-events"
+_THRESHOLD: Final = "slowlog-log-slower-than"
+_LENGTH: Final = "slowlog-max-len"
 _AS_REDIS: Final = "as_redis"
 _ALL_CLASSES: Final = "g$lshzxetd"
 _SWITCHES: Final = {"yes": True, "true": True, "no": False, "false": False}
@@ -170,16 +173,11 @@ def time(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.time(connection.server.clock.wall_ms()))
 
 
-_THRESHOLD: Final = "slowlog-log-slower-than"
-_LENGTH: Final = "slowlog-max-len"
-_NUMBER_MAX: Final = (1 << 63) - 1
-
-
 def slowlog(connection: RespConnection, arguments: list[bytes]) -> None:
     """SLOWLOG GET [count] | LEN | RESET. It covers only this node."""
     log, action = connection.server.command_log, arguments[1].upper()
     if action == b"GET":
-        count = integer(arguments[2], "the count", -1, _NUMBER_MAX) if len(arguments) == 3 else 10
+        count = integer(arguments[2], "the count", -1, INTEGER_MAX) if len(arguments) == 3 else 10
         entries = list(log.entries)[: None if count < 0 else count]
         rows = [
             [one.number, one.unix_ms // 1000, one.duration_us, one.arguments, one.address.encode(), one.client]
@@ -205,7 +203,7 @@ def _change_settings(connection: RespConnection, changes: dict[str, str]) -> Non
     server, log = connection.server, connection.server.command_log
     own, shared = _log_settings(log), _shared_settings(server.store, changes)
     wanted = {name: changes.pop(name, str(value)).encode() for name, value in own.items()}
-    threshold_us = integer(wanted[_THRESHOLD], _THRESHOLD, -1, _NUMBER_MAX)
+    threshold_us = integer(wanted[_THRESHOLD], _THRESHOLD, -1, INTEGER_MAX)
     length = integer(wanted[_LENGTH], _LENGTH, 0, ENTRIES_MAX)
     if changes:
         server.change_settings(changes)
@@ -259,7 +257,7 @@ def wait(connection: RespConnection, arguments: list[bytes]) -> None:
     the weakest bucket that the user may write. One of the w nodes counts as the master.
     """
     for text in arguments[1:]:
-        integer(text, "each argument", 0, _NUMBER_MAX)
+        integer(text, "each argument", 0, INTEGER_MAX)
     store, account = connection.server.store, connection.account
     named = [properties for name, properties in store.buckets().items() if account.writes(name)]
     writable = [one for one in (store.bucket_properties(b""), *named) if not one.read_only] or named
@@ -282,7 +280,7 @@ async def memory(call: Call, arguments: list[bytes]) -> bytes:
     if arguments[1].upper() != b"USAGE" or (options and (len(options) != 2 or options[0].upper() != b"SAMPLES")):
         raise CallerError("syntax error: use MEMORY USAGE key [SAMPLES count]")
     if options:
-        integer(options[1], "SAMPLES", 0, _NUMBER_MAX)
+        integer(options[1], "SAMPLES", 0, INTEGER_MAX)
     key = call.key(arguments[2])
     found = await call.get(key)
     return replies.integer(summary_of(key[1], found).size_bytes) if found.found else replies.null(call.resp3)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
@@ -42,21 +43,17 @@ def _push(left: bool, only_existing: bool) -> DataCommand:
     return run
 
 
-def _pop(left: bool) -> DataCommand:
+async def pop(call: Call, arguments: list[bytes], left: bool) -> bytes:
     """LPOP or RPOP key [count]"""
-
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        counted = len(arguments) == 3
-        count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
-        key = call.key(arguments[1])
-        if not count:
-            return replies.null_array(call.resp3) if await lists.pop(call, key, 0, left) is None else replies.bulks([])
-        taken = await pops.from_first(call, [key], LIST, not left, count)
-        if not counted:
-            return replies.optional(taken.values[0] if taken else None, call.resp3)
-        return replies.null_array(call.resp3) if taken is None else replies.bulks(list(taken.values))
-
-    return run
+    counted = len(arguments) == 3
+    count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
+    key = call.key(arguments[1])
+    if not count:
+        return replies.bulks([]) if await lists.length(call, key) else replies.null_array(call.resp3)
+    taken = await pops.from_first(call, [key], LIST, not left, count)
+    if not counted:
+        return replies.optional(taken.values[0] if taken else None, call.resp3)
+    return replies.null_array(call.resp3) if taken is None else replies.bulks(list(taken.values))
 
 
 async def lset(call: Call, arguments: list[bytes]) -> bytes:
@@ -134,8 +131,8 @@ COMMANDS = [
     on_key("rpush", _push(False, False), 3, VERY_MANY, "Add elements to the end of a list", WRITE, _GROUP),
     on_key("lpushx", _push(True, True), 3, ANY_NUMBER, "LPUSH, if there is a list", WRITE, _GROUP),
     on_key("rpushx", _push(False, True), 3, ANY_NUMBER, "RPUSH, if there is a list", WRITE, _GROUP),
-    on_key("lpop", _pop(left=True), 2, 3, "Take the first elements of a list", WRITE, _GROUP),
-    on_key("rpop", _pop(left=False), 2, 3, "Take the last elements of a list", WRITE, _GROUP),
+    on_key("lpop", partial(pop, left=True), 2, 3, "Take the first elements of a list", WRITE, _GROUP),
+    on_key("rpop", partial(pop, left=False), 2, 3, "Take the last elements of a list", WRITE, _GROUP),
     on_key("lset", lset, 4, 4, "Replace an element of a list", WRITE, _GROUP),
     on_key("ltrim", ltrim, 4, 4, "Keep only a part of a list", WRITE, _GROUP),
     on_key("lrem", lrem, 4, 4, "Remove elements of a list by their value", WRITE, _GROUP),

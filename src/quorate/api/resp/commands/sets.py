@@ -7,8 +7,16 @@ from typing import Final
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
-from quorate.api.resp.commands.collections import containing, count_of, counting, counting_common, sampling, scanning
-from quorate.data.types import elements, sets
+from quorate.api.resp.commands.collections import (
+    containing,
+    count_of,
+    counting,
+    counting_common,
+    removing,
+    sampling,
+    scanning,
+)
+from quorate.data.types import algebra, elements, sets
 from quorate.data.types.algebra import Operator
 from quorate.node.crdt.elements import SET
 
@@ -17,10 +25,6 @@ _GROUP: Final = "set"
 
 async def sadd(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await sets.add(call, call.key(arguments[1]), arguments[2:]))
-
-
-async def srem(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await sets.remove(call, call.key(arguments[1]), arguments[2:]))
 
 
 async def smembers(call: Call, arguments: list[bytes]) -> bytes:
@@ -48,7 +52,7 @@ async def smove(call: Call, arguments: list[bytes]) -> bytes:
 
 def _combining(operator: Operator) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        found = await sets.combined(call, [call.key(name) for name in arguments[1:]], operator)
+        found = await algebra.of_names(call, [call.key(name) for name in arguments[1:]], SET, operator)
         return await long_replies.members(call, found)
 
     return run
@@ -67,7 +71,7 @@ _sintercard: Final = counting_common(SET)
 
 COMMANDS = [
     on_key("sadd", sadd, 3, VERY_MANY, "Add members to a set", WRITE, _GROUP),
-    on_key("srem", srem, 3, VERY_MANY, "Remove members of a set", WRITE, _GROUP),
+    on_key("srem", removing(SET), 3, VERY_MANY, "Remove members of a set", WRITE, _GROUP),
     on_key("smembers", smembers, 2, 2, "All members of a set", READ, _GROUP),
     on_key("scard", counting(SET), 2, 2, "How many members a set has", READ, _GROUP),
     on_key("sismember", containing(SET), 3, 3, "Whether a set has a member", READ, _GROUP),

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.arguments import Convert, integer
 from quorate.api.resp import long_replies, pops, replies
-from quorate.api.resp.call import Call, DataCommand, handler_of, on_key, on_keys
+from quorate.api.resp.call import Call, handler_of, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
 from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.expiry import expiry_of, invalid_time, ttl_of, ttl_options
 from quorate.api.resp.options import INTEGER_MAX, clauses, flag, float_amount, integer_amount, parse_options
 from quorate.base.errors import CallerError
 from quorate.data import slices
+from quorate.data.keys import Key
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import counters, generic, strings, subsequences
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT
@@ -28,11 +30,8 @@ async def get(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def mget(call: Call, arguments: list[bytes]) -> bytes:
-    if len(arguments) > slices.ITEMS_PER_STEP:
-        found = await strings.get_many(call, await call.many_keys(arguments[1:]))
-        return await long_replies.array(call, found, lambda value: replies.optional(value, call.resp3))
-    found = await strings.get_many(call, [call.key(name) for name in arguments[1:]])
-    return replies.array([replies.optional(value, call.resp3) for value in found])
+    found = await strings.get_many(call, await call.many_keys(arguments[1:]))
+    return await long_replies.array(call, found, lambda value: replies.optional(value, call.resp3))
 
 
 async def strlen(call: Call, arguments: list[bytes]) -> bytes:
@@ -82,28 +81,28 @@ async def setnx(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await strings.put(call, call.key(arguments[1]), arguments[2], condition=IF_ABSENT))
 
 
-def _setex(unit_ms: int, unit: str) -> DataCommand:
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        ttl = integer(arguments[2], f"the TTL ({unit})", 1, INTEGER_MAX // unit_ms, beyond=invalid_time(arguments[0]))
-        await strings.put(call, call.key(arguments[1]), arguments[3], min(unit_ms * ttl, TTL_MS_MAX))
-        return replies.OK
+async def setex(call: Call, arguments: list[bytes]) -> bytes:
+    """SETEX key seconds value, or PSETEX key milliseconds value"""
+    unit_ms, unit = (1000, "seconds") if arguments[0].upper() == b"SETEX" else (1, "ms")
+    ttl = integer(arguments[2], f"the TTL ({unit})", 1, INTEGER_MAX // unit_ms, beyond=invalid_time(arguments[0]))
+    await strings.put(call, call.key(arguments[1]), arguments[3], min(unit_ms * ttl, TTL_MS_MAX))
+    return replies.OK
 
-    return run
+
+def _pairs(call: Call, arguments: list[bytes]) -> dict[Key, bytes]:
+    """Parse `key value [key value …]`. If a key is named twice, its last value wins."""
+    if len(arguments) % 2 == 0:
+        raise CallerError(f"wrong number of arguments for '{arguments[0].decode().lower()}' command")
+    return dict(zip(map(call.key, arguments[1::2]), arguments[2::2], strict=True))
 
 
 async def mset(call: Call, arguments: list[bytes]) -> bytes:
-    """MSET key value [key value …]. If a key is named twice, its last value wins."""
-    if len(arguments) % 2 == 0:
-        raise CallerError("wrong number of arguments for 'mset' command")
-    await strings.put_many(call, dict(zip(map(call.key, arguments[1::2]), arguments[2::2], strict=True)))
+    await strings.put_many(call, _pairs(call, arguments))
     return replies.OK
 
 
 async def msetnx(call: Call, arguments: list[bytes]) -> bytes:
-    if len(arguments) % 2 == 0:
-        raise CallerError("wrong number of arguments for 'msetnx' command")
-    values = dict(zip(map(call.key, arguments[1::2]), arguments[2::2], strict=True))
-    return replies.integer(await strings.put_many_if_absent(call, values))
+    return replies.integer(await strings.put_many_if_absent(call, _pairs(call, arguments)))
 
 
 async def getset(call: Call, arguments: list[bytes]) -> bytes:
@@ -161,14 +160,11 @@ _SET_OPTIONS: Final[dict[bytes, Convert]] = {
 }
 
 
-def _add(sign: int) -> DataCommand:
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        amount = sign * (integer_amount(arguments[2]) if len(arguments) > 2 else 1)
-        if amount > INTEGER_MAX:
-            raise CallerError("decrement would overflow")
-        return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
-
-    return run
+async def add(call: Call, arguments: list[bytes], sign: int) -> bytes:
+    amount = sign * (integer_amount(arguments[2]) if len(arguments) > 2 else 1)
+    if amount > INTEGER_MAX:
+        raise CallerError("decrement would overflow")
+    return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
 
 
 async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
@@ -177,7 +173,7 @@ async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def _adding(name: str, sign: int, arguments: int, summary: str) -> Command:
-    command = on_key(name, _add(sign), arguments, arguments, summary, WRITE, "string")
+    command = on_key(name, partial(add, sign=sign), arguments, arguments, summary, WRITE, "string")
     return command.handled_by(plain.add_or(sign, command.handler))
 
 
@@ -192,8 +188,8 @@ COMMANDS = [
     on_key("set", set_, 3, ANY_NUMBER, "Set a key", WRITE, _GROUP).handled_by(plain.set_or(handler_of(set_))),
     on_key("setnx", setnx, 3, 3, "Set a key if it does not exist", WRITE, _GROUP),
     on_key("getset", getset, 3, 3, "Set a key and answer its old value", WRITE, _GROUP),
-    on_key("setex", _setex(1000, "seconds"), 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP),
-    on_key("psetex", _setex(1, "ms"), 4, 4, "Set a key with a TTL in milliseconds", WRITE, _GROUP),
+    on_key("setex", setex, 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP),
+    on_key("psetex", setex, 4, 4, "Set a key with a TTL in milliseconds", WRITE, _GROUP),
     on_keys("mset", mset, 3, ANY_NUMBER, "Set several keys, each by itself", WRITE, _GROUP, (1, -1, 2)),
     on_keys("msetnx", msetnx, 3, ANY_NUMBER, "Set keys if none of them exists", WRITE, _GROUP, (1, -1, 2)),
     on_key("delex", delex, 2, 4, "Delete a key if its value is this one", WRITE, _GROUP),

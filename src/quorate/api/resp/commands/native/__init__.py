@@ -9,15 +9,13 @@ from quorate.api.resp.commands.native import (
     admin,
     backup,
     bucket_epochs,
-    indexes,
+    exports,
     kv,
     member_changes,
-    parts,
-    ranges,
-    snapshots,
+    queries,
     transact,
     users,
 )
 
-_MODULES = (kv, parts, snapshots, transact, ranges, indexes, admin, bucket_epochs, backup, member_changes, users)
+_MODULES = (kv, exports, transact, queries, admin, bucket_epochs, backup, member_changes, users)
 COMMANDS = [command for module in _MODULES for command in module.COMMANDS]

@@ -9,21 +9,20 @@ from typing import Final
 
 import msgspec
 
-from quorate.api.arguments import Convert, cursor, integer, integer_option, prefix
+from quorate.api.arguments import Convert, integer
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.call import Call
-from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command, direct
+from quorate.api.resp.command import ADMIN, CONNECTION, READ, Command, direct
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
+from quorate.api.resp.options import INTEGER_MAX, NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
-from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data.tables import protection
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.node.store import Admin, KeysPage, KeysRequest, RotationStep
+from quorate.node.store import Admin, RotationStep
 
-_RING_VERSION_MAX = (1 << 63) - 1
 _UNORDERED = b"UNORDERED"
+_CLUSTER_OPTIONS: dict[bytes, Convert] = {_UNORDERED: flag, b"TIMEOUT": time_limit}
 
 
 def kv_where(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -43,32 +42,13 @@ def kv_staleness(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.store.staleness(bucket, connection.pending_reply().tell)
 
 
-def kv_keys(connection: RespConnection, arguments: list[bytes]) -> None:
-    bucket = arguments[1]
-    check_bucket_name(bucket)
-    options = parse_options(arguments, 2, _KEYS_OPTIONS)
-    request = KeysRequest(
-        bucket,
-        options.get(b"PREFIX", b""),
-        options.get(b"LIMIT", 100),
-        options.get(b"CURSOR", ""),
-        connection.time_left(options.get(b"TIMEOUT", NO_LIMIT)),
-    )
-    pending = connection.pending_reply()
-
-    def on_page(page: KeysPage) -> None:
-        pending.fill(replies.encode([page.cursor, page.keys], pending.resp3))
-
-    connection.store.keys(request, pending.unless_failed(on_page))
-
-
 def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RING [version] returns the ring as JSON, or null if the client's version is current.
 
     It adds the default n, which clients cannot derive from the members, and with several regions all default
     properties.
     """
-    known = integer(arguments[1], "the version", 0, _RING_VERSION_MAX) if len(arguments) == 2 else -1
+    known = integer(arguments[1], "the version", 0, INTEGER_MAX) if len(arguments) == 2 else -1
     if len(arguments) == 1:
         connection.client_release = first_release.after_handshake(connection.client_release)
     ring = connection.store.ring()
@@ -148,15 +128,6 @@ def kv_repair(connection: RespConnection, arguments: list[bytes]) -> None:
         connection.store.repair_status(connection.pending_reply().tell)
 
 
-_CLUSTER_OPTIONS: dict[bytes, Convert] = {_UNORDERED: flag, b"TIMEOUT": time_limit}
-_KEYS_OPTIONS: dict[bytes, Convert] = {
-    b"PREFIX": prefix,
-    b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
-    b"CURSOR": cursor,
-    b"TIMEOUT": time_limit,
-}
-
-
 def kv_level(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.LEVEL SHOW | RAISE shows or raises the cluster's feature level."""
     action = arguments[1].upper()
@@ -207,7 +178,6 @@ def kv_compact(connection: RespConnection, arguments: list[bytes]) -> None:
 
 COMMANDS = [
     direct("kv.where", kv_where, 2, 2, "Where a key lives and what each replica holds", READ, "kv"),
-    Command("kv.keys", kv_keys, 2, ANY_NUMBER, "A page of a bucket's keys", READ, group="kv"),
     Command("kv.status", kv_status, 1, 1, "The cluster as this node sees it", ADMIN, group="kv"),
     Command(
         "kv.staleness", kv_staleness, 1, 2, "How soon reads see writes, by this node's measurements", ADMIN, group="kv"

@@ -26,7 +26,7 @@ from quorate.api.resp import first_release, replies
 from quorate.api.resp.call import announce_put, session_for
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.options import NO_LIMIT, TimeLimit, flag, parse_options, time_limit
+from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.api.resp.pipeline import PendingReply
 from quorate.api.resp.replies import bulk_header
 from quorate.base.errors import CallerError
@@ -139,10 +139,11 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
         if b"LIFETIMES" in options:
             _get(connection, request, PendingGetWithLifetimes(connection, connection.resp3))
             return
-    if connection.client_release >= first_release.POSSIBLY_FIRST and _answered_in_first_form(
-        connection, request, limit
-    ):
-        return
+    if connection.client_release >= first_release.POSSIBLY_FIRST:
+        connection.client_release = first_release.after_get(connection.client_release, limit)
+        if connection.client_release >= first_release.FIRST:
+            _get(connection, request, PendingFirstReleaseGet(connection, False))
+            return
     _get(connection, request, PendingKvGet(connection, connection.resp3))
 
 
@@ -150,15 +151,6 @@ def _get(connection: RespConnection, request: GetRequest, pending: PendingKvGet)
     pending.request = request
     connection.pending.append(pending)
     connection.store.get(request, pending.on_result)
-
-
-def _answered_in_first_form(connection: RespConnection, request: GetRequest, limit: TimeLimit) -> bool:
-    """If the client belongs to the first release, start the get with that release's reply format, and return True."""
-    connection.client_release = first_release.after_get(connection.client_release, limit)
-    if connection.client_release < first_release.FIRST:
-        return False
-    _get(connection, request, PendingFirstReleaseGet(connection, False))
-    return True
 
 
 def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -181,25 +173,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
             if not _may_stage(connection):
                 return
             bucket = stored_bucket(bucket, options[b"STAGED"])
-        limit = options.get(b"TIMEOUT", NO_LIMIT)
-        condition, context = _condition(connection, bucket, options)
-        request = PutRequest(
-            bucket,
-            key,
-            value,
-            options.get(b"TYPE", ""),
-            context,
-            options.get(b"W", 0),
-            options.get(b"TTL", -1),
-            options.get(b"OP", 0),
-            connection.time_left(limit),
-            strict=b"STRICT" in options,
-            condition=condition,
-        )
-        if b"PXAT" in options:
-            request = with_exact_expiry(request, options, connection.server.clock.wall_ms())
-        if limit[2] is not None:
-            request = _as_repeat(connection, request, limit[0], limit[2])
+        request = _write_request(connection, bucket, key, value, False, options)
         if request.content_type and is_typed(request.content_type):
             _put_typed(connection, request)
             return
@@ -225,21 +199,32 @@ def _put_typed(connection: RespConnection, request: PutRequest) -> None:
 
 def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
     bucket, key = connection.key(arguments[1])
-    options = parse_options(arguments, 2, _DEL_OPTIONS)
+    put(connection, _write_request(connection, bucket, key, b"", True, parse_options(arguments, 2, _DEL_OPTIONS)))
+
+
+def _write_request(
+    connection: RespConnection, bucket: bytes, key: bytes, value: bytes, delete: bool, options: dict[bytes, Any]
+) -> PutRequest:
+    """Build the request of a KV.PUT or KV.DEL with options. Raises `CallerError`."""
     limit = options.get(b"TIMEOUT", NO_LIMIT)
     condition, context = _condition(connection, bucket, options)
     request = PutRequest(
         bucket,
         key,
-        context=context,
-        w=options.get(b"W", 0),
-        operation=options.get(b"OP", 0),
-        timeout_ms=connection.time_left(limit),
-        delete=True,
+        value,
+        options.get(b"TYPE", ""),
+        context,
+        options.get(b"W", 0),
+        options.get(b"TTL", -1),
+        options.get(b"OP", 0),
+        connection.time_left(limit),
+        delete=delete,
         strict=b"STRICT" in options,
         condition=condition,
     )
-    put(connection, request if limit[2] is None else _as_repeat(connection, request, limit[0], limit[2]))
+    if b"PXAT" in options:
+        request = with_exact_expiry(request, options, connection.server.clock.wall_ms())
+    return request if limit[2] is None else _as_repeat(connection, request, limit[0], limit[2])
 
 
 def _may_stage(connection: RespConnection) -> bool:

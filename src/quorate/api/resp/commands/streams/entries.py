@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from functools import partial
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, DataCommand, on_key
+from quorate.api.resp.call import Call, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, long_entries_reply, options
 from quorate.api.resp.options import integer_amount
@@ -16,15 +16,9 @@ from quorate.data.types.streams.entries import NewId, Trim
 from quorate.data.types.streams.stored import INVALID_ID, PART_MAX, Id, Stream, each, parse_id
 
 
-class _Options(NamedTuple):
-    trim: Trim | None
-    creates: bool
-    end: int
-    """The position of the first argument after the options."""
-
-
-def _options(arguments: list[bytes], adds: bool) -> _Options:
-    """Parse `[NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold] [LIMIT count]`, in any order."""
+def _options(arguments: list[bytes], adds: bool) -> tuple[Trim | None, bool, int]:
+    """Parse `[NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold] [LIMIT count]`, in any order. Returns the trim,
+    whether to create the stream, and the position of the first argument after the options."""
     trim, limit, creates, at = None, None, True, 2
     while at < len(arguments):
         name, following = arguments[at].upper(), arguments[at + 1 : at + 3]
@@ -50,7 +44,7 @@ def _options(arguments: list[bytes], adds: bool) -> _Options:
         raise CallerError("syntax error, XTRIM must be called with a trimming strategy")
     if limit is not None and (trim is None or not trim.approximate):
         raise CallerError("syntax error, LIMIT cannot be used without the special ~ option")
-    return _Options(trim and trim._replace(limit=limit or 0), creates, at)
+    return trim and trim._replace(limit=limit or 0), creates, at
 
 
 def _trim(name: bytes, threshold: bytes, approximate: bool) -> Trim:
@@ -96,7 +90,7 @@ async def xadd(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def xtrim(call: Call, arguments: list[bytes]) -> bytes:
-    trim = _options(arguments, adds=False).trim
+    trim, _, _ = _options(arguments, adds=False)
     assert trim is not None, "XTRIM needs one"
     key = call.key(arguments[1])
     return replies.integer(await access.remove_in_steps(call, key, lambda stream: entries.trim(stream, trim)))
@@ -114,19 +108,15 @@ async def xlen(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await access.read(call, call.key(arguments[1]), Stream.length))
 
 
-def _range(reverse: bool) -> DataCommand:
+async def xrange(call: Call, arguments: list[bytes], reverse: bool = False) -> bytes:
     """XRANGE key start end [COUNT n], or XREVRANGE key end start [COUNT n]"""
-
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        first, last = bound(arguments[2 + reverse], high=False), bound(arguments[3 - reverse], high=True)
-        count = options(arguments[4:], (), (b"COUNT",)).get(b"COUNT")
-        limit = -1 if count is None else max(0, integer_amount(count))
-        found = await access.entries(call, call.key(arguments[1]), first, last, limit, reverse)
-        if found is not None and not limit:
-            return replies.null_array(call.resp3)
-        return await long_entries_reply(call, found or [])
-
-    return run
+    first, last = bound(arguments[2 + reverse], high=False), bound(arguments[3 - reverse], high=True)
+    count = options(arguments[4:], (), (b"COUNT",)).get(b"COUNT")
+    limit = -1 if count is None else max(0, integer_amount(count))
+    found = await access.entries(call, call.key(arguments[1]), first, last, limit, reverse)
+    if found is not None and not limit:
+        return replies.null_array(call.resp3)
+    return await long_entries_reply(call, found or [])
 
 
 async def xsetid(call: Call, arguments: list[bytes]) -> bytes:
@@ -149,7 +139,7 @@ COMMANDS = [
     on_key("xtrim", xtrim, 4, ANY_NUMBER, "Remove the oldest entries of a stream", WRITE, GROUP),
     on_key("xdel", xdel, 3, ANY_NUMBER, "Remove entries of a stream", WRITE, GROUP),
     on_key("xlen", xlen, 2, 2, "How many entries a stream has", READ, GROUP),
-    on_key("xrange", _range(reverse=False), 4, ANY_NUMBER, "The entries between two ids", READ, GROUP),
-    on_key("xrevrange", _range(reverse=True), 4, ANY_NUMBER, "XRANGE, with the last entry first", READ, GROUP),
+    on_key("xrange", xrange, 4, ANY_NUMBER, "The entries between two ids", READ, GROUP),
+    on_key("xrevrange", partial(xrange, reverse=True), 4, ANY_NUMBER, "XRANGE, with the last entry first", READ, GROUP),
     on_key("xsetid", xsetid, 3, ANY_NUMBER, "Set the last id of a stream", WRITE, GROUP),
 ]

@@ -9,7 +9,7 @@ from quorate.api.arguments import integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
-from quorate.api.resp.commands.zsets import members, scores
+from quorate.api.resp.commands.sorted_sets import parse_score, zadd
 from quorate.api.resp.options import INTEGER_MAX, clauses
 from quorate.base.errors import CallerError
 from quorate.data import slices
@@ -29,7 +29,7 @@ Options = dict[bytes, list[bytes]]
 
 
 def _point(longitude: bytes, latitude: bytes) -> Point:
-    point = Point(scores.score(longitude), scores.score(latitude))
+    point = Point(parse_score(longitude), parse_score(latitude))
     if abs(point.longitude) > geo.LONGITUDE_MAX or abs(point.latitude) > geo.LATITUDE_MAX:
         raise CallerError(f"invalid longitude,latitude pair {point.longitude:f},{point.latitude:f}")
     return point
@@ -59,7 +59,7 @@ async def geoadd(call: Call, arguments: list[bytes]) -> bytes:
             yield b"%d" % geo.geohash(_point(arguments[place], arguments[place + 1]))
             yield arguments[place + 2]
 
-    return await members.zadd(call, arguments[:at] + await slices.collected(call, pairs(), _ENCODED_PER_STEP))
+    return await zadd(call, arguments[:at] + await slices.collected(call, pairs(), _ENCODED_PER_STEP))
 
 
 async def geopos(call: Call, arguments: list[bytes]) -> bytes:
@@ -101,7 +101,7 @@ def _search(name: str, options: Options) -> tuple[Search, float]:
     *texts, unit = options.get(b"BYBOX") or options[b"BYRADIUS"]
     is_box = b"BYBOX" in options
     names = ("width", "height") if is_box else ("radius",)
-    sizes = [scores.score(text, f"need numeric {what}") for text, what in zip(texts, names, strict=True)]
+    sizes = [parse_score(text, f"need numeric {what}") for text, what in zip(texts, names, strict=True)]
     if min(sizes) < 0:
         raise CallerError(f"{' or '.join(reversed(names))} cannot be negative")
     unit_m, count = _unit_m(unit), None
@@ -110,9 +110,8 @@ def _search(name: str, options: Options) -> tuple[Search, float]:
     elif b"ANY" in options:
         raise CallerError("the ANY argument requires COUNT argument")
     width, height = (sizes[0] * unit_m, sizes[1] * unit_m) if is_box else (2 * sizes[0] * unit_m, None)
-    return Search(
-        center, width, height, _last_of(options, b"ASC", b"DESC") == b"DESC", count, b"ANY" in options
-    ), unit_m
+    descending = _last_of(options, b"ASC", b"DESC") == b"DESC"
+    return Search(center, width, height, descending, count, b"ANY" in options), unit_m
 
 
 def _last_of(options: Options, *names: bytes) -> bytes | None:

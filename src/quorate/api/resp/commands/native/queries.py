@@ -1,69 +1,128 @@
-"""KV.INDEX and KV.QUERY for secondary indexes, and KV.FEED and KV.CHANGES for change feeds.
+"""Commands that read a bucket page by page, and that manage the indexes and change feeds for this.
 
+KV.KEYS bucket [PREFIX text] [page options]
+    -> [cursor, [key ...]]
+KV.RANGE prefix [FROM text] [TO text] [REV] [VALUES] [page options]
+KV.QUERY bucket index [EQ value | [FROM value] [TO value]] [REV] [VALUES] [PARTIAL] [page options]
+    -> [cursor, [key ...]], with VALUES [cursor, [[key, what KV.GET replies] ...]]
+KV.CHANGES bucket [WAIT ms] [PARTIAL] [page options]
+    -> [cursor, [[key, event, what KV.GET replies] ...], 1 if more changes are waiting]
 KV.INDEX CREATE bucket name field [TEXT|NUMBER] | DROP bucket name | LIST bucket
 KV.FEED ON|OFF bucket
     -> the bucket's indexes, as JSON
-KV.QUERY bucket index [EQ value | [FROM value] [TO value]] [LIMIT n] [REV] [VALUES] [CURSOR c] [PARTIAL] [TIMEOUT ms]
-    -> [cursor, [key ...]], with VALUES [cursor, [[key, what KV.GET replies] ...]]
-KV.CHANGES bucket [CURSOR c] [LIMIT n] [WAIT ms] [PARTIAL] [TIMEOUT ms]
-    -> [cursor, [[key, event, what KV.GET replies] ...], 1 if more changes are waiting]
-With PARTIAL, the reply ends with one more element: 1 if too few replicas have answered.
+
+The page options are LIMIT n, CURSOR c and TIMEOUT ms. With PARTIAL, the reply ends with one more element: 1 if too few
+replicas have answered.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
-import msgspec
-
-from quorate.api.arguments import Convert, cursor, integer_option
+from quorate.api.arguments import Convert, cursor, integer_option, prefix
 from quorate.api.resp import replies
+from quorate.api.resp.call import session_for
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
 from quorate.api.resp.commands.native.kv import got
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import check_bucket_name
+from quorate.base.keyspace import canonical_name, check_bucket_name, check_tag
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
-from quorate.data import feeds, indexes
+from quorate.data import feeds, indexes, paged_reads
 from quorate.data.session import Options, Session
 from quorate.node.indexes.declarations import Index, IndexChange, IndexType, feed_change
 from quorate.node.indexes.feed_protocol import WAIT_MS_MAX
 from quorate.node.indexes.queries import IndexesDocument
-from quorate.node.store import KeysPage
+from quorate.node.store import KeysPage, KeysRequest
 
 _TYPES: Final[dict[bytes, IndexType]] = {b"": "text", b"TEXT": "text", b"NUMBER": "number"}
-_QUERY_OPTIONS: Final[dict[bytes, Convert]] = {
-    b"EQ": bytes,
-    b"FROM": bytes,
-    b"TO": bytes,
+_PAGE_OPTIONS: Final[dict[bytes, Convert]] = {
     b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
-    b"REV": flag,
-    b"VALUES": flag,
-    b"PARTIAL": flag,
     b"CURSOR": cursor,
     b"TIMEOUT": time_limit,
 }
+_KEYS_OPTIONS: Final[dict[bytes, Convert]] = {b"PREFIX": prefix, **_PAGE_OPTIONS}
+_RANGE_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"FROM": lambda text: prefix(text, "FROM"),
+    b"TO": lambda text: prefix(text, "TO"),
+    b"REV": flag,
+    b"VALUES": flag,
+    **_PAGE_OPTIONS,
+}
+_QUERY_OPTIONS: Final = {**_RANGE_OPTIONS, b"FROM": bytes, b"TO": bytes, b"EQ": bytes, b"PARTIAL": flag}
+_CHANGES_OPTIONS: Final = {b"WAIT": integer_option("WAIT", 0, WAIT_MS_MAX), b"PARTIAL": flag, **_PAGE_OPTIONS}
+
+
+def _keys_request(connection: RespConnection, bucket: bytes, begin: bytes, options: dict[bytes, Any]) -> KeysRequest:
+    return KeysRequest(
+        bucket,
+        begin,
+        options.get(b"LIMIT", 100),
+        options.get(b"CURSOR", ""),
+        connection.time_left(options.get(b"TIMEOUT", NO_LIMIT)),
+        options.get(b"FROM", b""),
+        options.get(b"TO", b""),
+        b"REV" in options,
+        b"VALUES" in options,
+    )
+
+
+def _encoded(page: KeysPage, names: list[bytes], values: bool = False, is_partial: bool = False) -> bytes:
+    entries = list(map(replies.bulk, names))
+    if values:
+        entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(got, page.results), strict=True)]
+    mark = [replies.integer(page.incomplete)] * is_partial
+    return replies.array([replies.bulk(page.cursor.encode()), replies.array(entries), *mark])
+
+
+def kv_keys(connection: RespConnection, arguments: list[bytes]) -> None:
+    check_bucket_name(arguments[1])
+    options = parse_options(arguments, 2, _KEYS_OPTIONS)
+    request = _keys_request(connection, arguments[1], options.get(b"PREFIX", b""), options)
+    pending = connection.pending_reply()
+    connection.store.keys(request, pending.unless_failed(lambda page: pending.fill(_encoded(page, page.keys))))
+
+
+def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
+    """List the keys that share a hash tag, in order.
+
+    `prefix` must include the tag, as in `events:{alice}`. Its keys are then adjacent in one partition, so a page costs
+    only the keys in it. FROM (inclusive) and TO (exclusive) bound the part of the name after the prefix.
+    """
+    bucket, begin = connection.key(arguments[1])
+    check_tag(bucket, begin)
+    request = _keys_request(connection, bucket, begin, parse_options(arguments, 2, _RANGE_OPTIONS))
+    pending = connection.pending_reply()
+
+    def on_keys(page: KeysPage) -> None:
+        if any(map(paged_reads.size_in_pages, page.results)):
+            session = session_for(pending)
+            session.run(paged_reads.with_whole_values(session, bucket, page), pending.unless_failed(on_page))
+        else:
+            on_page(page)
+
+    def on_page(page: KeysPage) -> None:
+        names = connection.shown([canonical_name(bucket, key) for key in page.keys], connection.database)
+        pending.fill(_encoded(page, names, request.values))
+
+    connection.store.keys(request, pending.unless_failed(on_keys))
 
 
 def kv_index(connection: RespConnection, arguments: list[bytes]) -> None:
     action, bucket, rest = arguments[1].upper(), arguments[2], arguments[3:]
     check_bucket_name(bucket)
     if action == b"LIST" and not rest:
-        connection.server.store.indexes.progress(bucket, reply_with_indexes(connection))
+        connection.server.store.indexes.progress(bucket, _reply_with_indexes(connection))
     else:
-        connection.server.store.indexes.change(_change(action, bucket, rest), reply_with_indexes(connection))
+        connection.server.store.indexes.change(_change(action, bucket, rest), _reply_with_indexes(connection))
 
 
-def reply_with_indexes(connection: RespConnection) -> Callable[[IndexesDocument | Failure], None]:
+def _reply_with_indexes(connection: RespConnection) -> Callable[[IndexesDocument | Failure], None]:
     pending = connection.pending_reply()
-
-    def on_document(document: IndexesDocument) -> None:
-        pending.fill(replies.json(msgspec.to_builtins(document)))
-
-    return pending.unless_failed(on_document)
+    return pending.unless_failed(lambda document: pending.fill(replies.json(document)))
 
 
 def _change(action: bytes, bucket: bytes, rest: list[bytes]) -> IndexChange:
@@ -101,33 +160,16 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
     pending = connection.pending_reply()
 
     def on_page(page: KeysPage) -> None:
-        pending.fill(_encoded(page, request.values, request.partial))
+        pending.fill(_encoded(page, page.keys, request.values, request.partial))
 
     session.run(indexes.query(session, server.store, request), pending.unless_failed(on_page))
-
-
-def _encoded(page: KeysPage, values: bool, is_partial: bool) -> bytes:
-    entries = list(map(replies.bulk, page.keys))
-    if values:
-        entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(got, page.results), strict=True)]
-    mark = [b":%d\r\n" % page.incomplete] * is_partial
-    return replies.array([replies.bulk(page.cursor.encode()), replies.array(entries), *mark])
-
-
-_CHANGES_OPTIONS: Final[dict[bytes, Convert]] = {
-    b"CURSOR": cursor,
-    b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
-    b"WAIT": integer_option("WAIT", 0, WAIT_MS_MAX),
-    b"PARTIAL": flag,
-    b"TIMEOUT": time_limit,
-}
 
 
 def kv_feed(connection: RespConnection, arguments: list[bytes]) -> None:
     action = arguments[1].upper()
     if action not in (b"ON", b"OFF"):
         raise CallerError("KV.FEED takes ON or OFF, and a bucket")
-    connection.server.store.indexes.change(feed_change(arguments[2], action == b"ON"), reply_with_indexes(connection))
+    connection.server.store.indexes.change(feed_change(arguments[2], action == b"ON"), _reply_with_indexes(connection))
 
 
 def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -155,6 +197,10 @@ def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 COMMANDS = [
+    Command("kv.keys", kv_keys, 2, ANY_NUMBER, "A page of a bucket's keys", READ, group="kv"),
+    Command(
+        "kv.range", kv_range, 2, ANY_NUMBER, "A page of the keys that share a tag, in order", READ, 1, 1, 1, "kv", True
+    ),
     Command("kv.index", kv_index, 3, 6, "Create, drop or list the indexes of a bucket", ADMIN, group="kv"),
     Command("kv.query", kv_query, 3, ANY_NUMBER, "A page of the keys that an index finds", READ, group="kv"),
     Command("kv.feed", kv_feed, 3, 3, "Turn a bucket's change feed on or off", ADMIN, group="kv"),

@@ -1,0 +1,154 @@
+"""The commands of `quorate export` and `quorate import`.
+
+KV.GETPART and KV.PUTPART move large collections. KV.SNAPSHOT reads a `conflicts=none` bucket without splitting a
+transaction:
+
+    KV.SNAPSHOT bucket OPEN                -> id; 0: the bucket's kind has no snapshots
+    KV.SNAPSHOT bucket READ id [cursor]    -> [cursor, [[key, [[value, content type, expiry] ...]] ...]]
+    KV.SNAPSHOT bucket PART id key cursor  -> as KV.GETPART, for a key that READ gives without values
+    KV.SNAPSHOT bucket CLOSE id
+
+After their cursor, READ and PART take the option LIFETIMES of KV.GET.
+
+Without snapshots, an export checks that no transaction has run meanwhile:
+
+    KV.SNAPSHOT bucket TRACED              -> 0 if no transaction has written one of its keys together with another
+    KV.SNAPSHOT bucket KEYS [cursor]       -> as KV.KEYS, with the deleted keys
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.api.arguments import Convert, content_type, cursor, integer, integer_option
+from quorate.api.resp import replies
+from quorate.api.resp.call import Call, handler_of, on_key
+from quorate.api.resp.command import READ, WRITE, Command
+from quorate.api.resp.commands.native.kv import PXAT, with_exact_expiry
+from quorate.api.resp.options import flag, parse_options
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import check_bucket_name, check_key, stored_bucket
+from quorate.base.limits import KEY_BYTES_MAX, LIST_PAGE_KEYS_MAX
+from quorate.base.ranges import COUNT_MAX
+from quorate.data import snapshots
+from quorate.data.rights import Need, require
+from quorate.data.session import Failed
+from quorate.data.ttls import follows_bucket
+from quorate.data.typed import typed_parts
+from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.dynamo.versions.record import Context, Sibling
+from quorate.node.requests import PutRequest
+from quorate.node.store import KeysRequest
+from quorate.node.transactions.snapshots import Snapshot
+from quorate.node.versions.context_tokens import decode_context
+
+_USAGE: Final = (
+    "KV.SNAPSHOT takes a bucket, and OPEN, READ id [cursor [LIFETIMES]], PART id key cursor [LIFETIMES], CLOSE id, "
+    "TRACED or KEYS [cursor]"
+)
+_COUNTS: Final = {b"OPEN": (0,), b"READ": (1, 2, 3), b"PART": (3, 4), b"CLOSE": (1,), b"TRACED": (0,), b"KEYS": (0, 1)}
+_ENDED: Final = Failure("unavailable", "this node has no such snapshot: it has ended, or the node has restarted")
+
+
+async def get_part(call: Call, arguments: list[bytes]) -> bytes:
+    """KV.GETPART key [cursor [LIFETIMES]] returns [value, content type, expiry, members, next cursor], or []."""
+    lifetimes = _asks_for_lifetimes(arguments, 3)
+    part = await typed_parts.get(call, call.key(arguments[1]), arguments[2] if len(arguments) > 2 else b"")
+    return _encoded_part(part, lifetimes, call.resp3)
+
+
+def _asks_for_lifetimes(arguments: list[bytes], start: int) -> bool:
+    """True if the option LIFETIMES, as in KV.GET, is at position `start`. Raises `CallerError`."""
+    return bool(parse_options(arguments, start, {b"LIFETIMES": flag}))
+
+
+def _encoded_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) -> bytes:
+    if part is None:
+        return replies.array([])
+    value = part.value
+    fields = [value.value, value.content_type.encode(), value.expiry_ms, part.members, part.cursor]
+    return replies.encode([*fields, int(follows_bucket(value))] if lifetimes else fields, resp3)
+
+
+async def put_part(call: Call, arguments: list[bytes]) -> bytes:
+    """KV.PUTPART key members-before content-type value [CTX context] [TTL s | PXAT unix-ms] [RETRY] [STAGED id]"""
+    before = integer(arguments[2], "the number of earlier members", 0, 1 << 48)
+    kind, options = content_type(arguments[3], "the content type"), parse_options(arguments, 5, _PUT_OPTIONS)
+    bucket, key = call.key(arguments[1])
+    if b"STAGED" in options:
+        require(call.account, Need.ADMIN)
+        bucket = stored_bucket(bucket, options[b"STAGED"])
+    ttl_ms = 1000 * options[b"TTL"] if b"TTL" in options else -1
+    request = PutRequest(bucket, key, arguments[4], kind, options.get(b"CTX"), ttl_ms=ttl_ms)
+    if b"PXAT" in options:
+        request = with_exact_expiry(request, options, call.now_ms())
+    is_checked = await typed_parts.put(call, request, before, b"RETRY" in options)
+    return replies.bulk(b"OK" if is_checked or request.context is None else b"UNCHECKED")
+
+
+def _first_context(token: bytes) -> Context:
+    context = decode_context(token)
+    if not context.time:
+        raise CallerError("CTX must be the context that KV.PUT has returned for the first part")
+    return context
+
+
+_PUT_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"CTX": _first_context,
+    b"TTL": integer_option("TTL (seconds)", 0, TTL_S_MAX),
+    **PXAT,
+    b"RETRY": flag,
+    b"STAGED": integer_option("STAGED", 1, COUNT_MAX),
+}
+
+
+async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
+    bucket, action, rest = arguments[1], arguments[2].upper(), arguments[3:]
+    check_bucket_name(bucket)
+    if len(rest) not in _COUNTS.get(action, ()):
+        raise CallerError(_USAGE)
+    if action == b"KEYS":
+        page = await call.keys(KeysRequest(bucket, b"", LIST_PAGE_KEYS_MAX, cursor(b"".join(rest)), deleted=True))
+        return replies.encode([page.cursor, page.keys], call.resp3)
+    service = call.connection.store.snapshots
+    if action == b"TRACED":
+        traced = await service.may_have_traces(bucket)
+        return replies.encode(int(traced), call.resp3)
+    if action == b"OPEN":
+        opened = await service.open(bucket)
+        if isinstance(opened, Failure):
+            raise Failed(opened)
+        return replies.encode(opened, call.resp3)
+    number = integer(rest[0], "the snapshot's id", 1, COUNT_MAX)
+    if (snapshot := service.find(bucket, number)) is None:
+        raise Failed(_ENDED)
+    if action == b"CLOSE":
+        service.close(bucket, number)
+        return replies.bulk(b"OK")
+    if action == b"PART":
+        check_key(rest[1])
+        lifetimes = _asks_for_lifetimes(rest, 3)
+        return _encoded_part(await snapshots.part(call, snapshot, (bucket, rest[1]), rest[2]), lifetimes, call.resp3)
+    return await _read(call, snapshot, bucket, b"".join(rest[1:2]), _asks_for_lifetimes(rest, 2))
+
+
+async def _read(call: Call, snapshot: Snapshot, bucket: bytes, start: bytes, lifetimes: bool) -> bytes:
+    if len(start) == 1 or len(start) > KEY_BYTES_MAX + 3:
+        raise CallerError("the cursor is not from an earlier page. Start again without it")
+    found, reached = await snapshots.rows(call, snapshot, bucket, (int.from_bytes(start[:2], "big"), start[2:]))
+    rows = [[key, [_fields(one, lifetimes) for one in values]] for key, values in found]
+    after = b"" if reached is None else reached[0].to_bytes(2, "big") + reached[1]
+    return replies.encode([after, rows], call.resp3)
+
+
+def _fields(value: Sibling, lifetimes: bool) -> list[bytes | int]:
+    fields: list[bytes | int] = [value.value, value.content_type.encode(), value.expiry_ms]
+    return [*fields, int(follows_bucket(value))] if lifetimes else fields
+
+
+COMMANDS = [
+    Command("kv.snapshot", handler_of(kv_snapshot), 3, 7, "Read a bucket with whole transactions", READ, group="kv"),
+    on_key("kv.getpart", get_part, 2, 4, "Read some members of a collection, for an export", READ, "kv"),
+    on_key("kv.putpart", put_part, 5, 12, "Add exported members to a collection", WRITE, "kv"),
+]

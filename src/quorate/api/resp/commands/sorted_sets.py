@@ -1,0 +1,350 @@
+"""Commands on sorted sets: single members, pops, ranges (ZRANGE) and combinations (ZUNION)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from functools import partial
+from math import inf
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
+from quorate.api.resp import long_replies, pops, replies
+from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
+from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
+from quorate.api.resp.commands.collections import counting, counting_common, removing, sampling, scanning
+from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
+from quorate.base.errors import CallerError
+from quorate.base.numbers import number_of
+from quorate.data import slices
+from quorate.data.failures import Failed
+from quorate.data.keys import require_lasting_kind
+from quorate.data.types import sorted_sets
+from quorate.data.types.algebra import Operator
+from quorate.node.crdt.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
+from quorate.node.crdt.elements import SORTED_SET
+from quorate.node.crdt.sorted_sets import Entry, Place
+
+_GROUP: Final = "sorted-set"
+_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
+_COUNT_OPTION: Final[dict[bytes, Convert]] = {
+    b"COUNT": integer_option("COUNT", 1, INTEGER_MAX, "count should be greater than 0")
+}
+_INFINITIES: Final = {
+    sign + name: value for name in (b"inf", b"infinity") for sign, value in ((b"", inf), (b"+", inf), (b"-", -inf))
+}
+_LONG_DECIMAL: Final = re.compile(rb"-?\d{200,309}(\.\d{0,300})?")
+"""How printf's %f writes a huge score, such as DBL_MAX. It is longer than the numbers that `number_of` accepts."""
+_BY_SCORE: Final = b"BYSCORE"
+_BY_NAME: Final = b"BYLEX"
+_LIMIT: Final = b"LIMIT"
+_REVERSE: Final = b"REV"
+_WITH_SCORES: Final = b"WITHSCORES"
+
+Names = tuple[bytes, ...]
+_AGGREGATES: Final[dict[bytes, sorted_sets.Aggregate]] = {b"SUM": sorted_sets.total, b"MIN": min, b"MAX": max}
+
+
+def parse_score(text: bytes, problem: str = "value is not a valid float") -> float:
+    """Parse a score, which may be infinite. Raises `CallerError`."""
+    number = number_of(text)
+    if number is None and _LONG_DECIMAL.fullmatch(text):
+        number = number_of(b"%r" % float(text))
+    if number is not None:
+        return float(number)
+    infinity = _INFINITIES.get(text.lower())
+    if infinity is None:
+        raise CallerError(problem)
+    return infinity
+
+
+async def _members_reply(call: Call, entries: list[Entry], with_scores: bool) -> bytes:
+    """Encode members, optionally with their scores. A long list of `entries` is emptied."""
+    if not with_scores:
+        return await long_replies.array(call, entries, lambda entry: replies.bulk(entry[1]))
+    return await long_replies.pairs(call, entries, lambda entry: b"".join(_pair(*entry, call.resp3)))
+
+
+def pairs_reply(entries: Sequence[Entry], resp3: bool) -> bytes:
+    """Encode an array of [member, score] arrays."""
+    return replies.array([replies.array(_pair(number, member, resp3)) for number, member in entries])
+
+
+def _pair(number: float, member: bytes, resp3: bool) -> tuple[bytes, bytes]:
+    return replies.bulk(member), replies.double(number, resp3)
+
+
+async def zadd(call: Call, arguments: list[bytes]) -> bytes:
+    """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]"""
+    conditions, options, at = 0, set(), 2
+    while at < len(arguments) and (option := arguments[at].upper()) in (*_CONDITIONS, b"CH", b"INCR"):
+        conditions |= _CONDITIONS.get(option, 0)
+        options.add(option)
+        at += 1
+    given = arguments[at:]
+    if not given or len(given) % 2:
+        raise CallerError("syntax error; each member needs a score before it")
+    if conditions & IF_ABSENT and conditions & IF_PRESENT:
+        raise CallerError("XX and NX options at the same time are not compatible")
+    if (conditions & ~IF_PRESENT).bit_count() > 1:
+        raise CallerError("GT, LT, and/or NX options at the same time are not compatible")
+    key = call.key(arguments[1])
+    if b"INCR" in options:
+        if len(given) > 2:
+            raise CallerError("INCR option supports a single increment-element pair")
+        return _score(await sorted_sets.add(call, key, given[1], parse_score(given[0]), conditions), call.resp3)
+    entries = await slices.collected(call, zip(map(parse_score, given[::2]), given[1::2], strict=True))
+    added, changed = await sorted_sets.assign(call, key, entries, conditions)
+    return replies.integer(added + changed if b"CH" in options else added)
+
+
+async def zincrby(call: Call, arguments: list[bytes]) -> bytes:
+    amount = parse_score(arguments[2])
+    return _score(await sorted_sets.add(call, call.key(arguments[1]), arguments[3], amount), call.resp3)
+
+
+async def zscore(call: Call, arguments: list[bytes]) -> bytes:
+    (score,) = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
+    return _score(score, call.resp3)
+
+
+async def zmscore(call: Call, arguments: list[bytes]) -> bytes:
+    found = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
+    return await long_replies.array(call, found, lambda score: _score(score, call.resp3))
+
+
+def _score(score: float | None, resp3: bool) -> bytes:
+    return replies.null(resp3) if score is None else replies.double(score, resp3)
+
+
+async def zrank(call: Call, arguments: list[bytes], reverse: bool = False) -> bytes:
+    """ZRANK or ZREVRANK key member [WITHSCORE]"""
+    with_score = len(arguments) == 4
+    if with_score and arguments[3].upper() != b"WITHSCORE":
+        raise CallerError("syntax error; after the member, only WITHSCORE may stand")
+    found = await sorted_sets.rank(call, call.key(arguments[1]), arguments[2], reverse)
+    if found is None:
+        return replies.null_array(call.resp3) if with_score else replies.null(call.resp3)
+    place = replies.integer(found[0])
+    return replies.array([place, _score(found[1], call.resp3)]) if with_score else place
+
+
+async def zpop(call: Call, arguments: list[bytes], highest: bool = False) -> bytes:
+    """ZPOPMIN or ZPOPMAX key [count]"""
+    counted = len(arguments) == 3
+    count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
+    taken = await pops.from_first(call, [call.key(arguments[1])], SORTED_SET, highest, count)
+    entries = list(taken.entries if taken else ())
+    if counted:
+        return await _members_reply(call, entries, True)
+    return replies.array([part for entry in entries for part in _pair(*entry, call.resp3)])
+
+
+async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
+    """ZMPOP numkeys key [key …] MIN | MAX [COUNT n]"""
+    names = counted_keys(arguments, 1)
+    at = 2 + len(names)
+    end = arguments[at].upper() if at < len(arguments) else b""
+    if end not in (b"MIN", b"MAX"):
+        raise CallerError("syntax error; after the keys, MIN or MAX must stand")
+    count = parse_options(arguments, at + 1, _COUNT_OPTION).get(b"COUNT", 1)
+    keys = [call.key(name) for name in names]
+    is_whole = call.spans(keys)
+    if not is_whole and len(keys) > 1:
+        require_lasting_kind(call.store, keys)
+    for part in [keys] if is_whole else [[key] for key in keys]:
+        try:
+            taken = await pops.from_first(call, part, SORTED_SET, end == b"MAX", count)
+        except Failed as error:
+            if not error.failure.taken:
+                raise
+            raise Failed(replace(error.failure, taken=(names[keys.index(part[0])], *error.failure.taken))) from error
+        if taken:
+            return replies.array([replies.bulk(names[keys.index(taken.key)]), pairs_reply(taken.entries, call.resp3)])
+        await call.pause()  # Yield between keys, because reads of local keys never wait.
+    return replies.null_array(call.resp3)
+
+
+# Ranges.
+
+
+def _signed(text: bytes) -> int:
+    return integer(text, "a rank", -INTEGER_MAX - 1, INTEGER_MAX)
+
+
+def _score_place(text: bytes, high: bool) -> Place:
+    """Parse the low or `high` bound of a range of scores. `5` is inclusive, and `(5` is exclusive."""
+    exclusive = text.startswith(b"(")
+    return Place(parse_score(text[1:] if exclusive else text, "min or max is not a float"), exclusive != high)
+
+
+def _name_place(text: bytes, high: bool) -> Place:
+    """Parse a bound of a range of names. `[a` is inclusive, `(a` is exclusive, and `-` and `+` are unbounded."""
+    if text == b"-":
+        return Place(b"", after=False)
+    if text == b"+":
+        return Place(None, after=True)
+    if text[:1] not in (b"[", b"("):
+        raise CallerError("min or max not valid string range item")
+    return Place(text[1:], (text[:1] == b"(") != high)
+
+
+def _parse_range(arguments: list[bytes], known: Names, implied: Names) -> tuple[sorted_sets.Range, bool]:
+    """Parse `first last [option …]`. Returns the range, and whether WITHSCORES is given. `implied` has the options that
+    the command's name implies."""
+    first, last, *rest = arguments
+    options, offset, limit, at = set(implied), 0, -1, 0
+    while at < len(rest):
+        name = rest[at].upper()
+        if name not in known and (name != _WITH_SCORES or _BY_NAME not in implied):
+            given = rest[at][:32].decode("latin-1")
+            raise CallerError(f"syntax error; there is no option '{given}' here, but {b', '.join(known).decode()}")
+        options.add(name)
+        if name == _LIMIT:
+            if at + 2 >= len(rest):
+                raise CallerError("syntax error; LIMIT needs an offset and a count")
+            offset, limit = _signed(rest[at + 1]), _signed(rest[at + 2])
+            at += 2
+        at += 1
+    by_score, by_name, reverse = _BY_SCORE in options, _BY_NAME in options, _REVERSE in options
+    if by_score and by_name:
+        raise CallerError("syntax error, BYSCORE and BYLEX exclude each other")
+    if _LIMIT in options and not (by_score or by_name):
+        raise CallerError("syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX")
+    if _WITH_SCORES in options and by_name:
+        raise CallerError("syntax error, WITHSCORES not supported in combination with BYLEX")
+    if not (by_score or by_name):
+        return sorted_sets.ByRank(_signed(first), _signed(last), reverse), _WITH_SCORES in options
+    low, high = (last, first) if reverse else (first, last)
+    place = _name_place if by_name else _score_place
+    chosen = sorted_sets.Between(place(low, False), place(high, True), by_name, reverse, offset, limit)
+    return chosen, _WITH_SCORES in options
+
+
+def _reader(name: str, summary: str, known: Names, implied: Names = ()) -> Command:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        chosen, with_scores = _parse_range(arguments[2:], known, implied)
+        found = await sorted_sets.entries_in(call, call.key(arguments[1]), chosen)
+        return await _members_reply(call, found, with_scores)
+
+    return on_key(name, run, 4, ANY_NUMBER, summary, READ, _GROUP)
+
+
+def _count_range(*implied: bytes) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        chosen, _ = _parse_range(arguments[2:], (), implied)
+        return replies.integer(len(await sorted_sets.look(call, call.key(arguments[1]), chosen.span)))
+
+    return run
+
+
+def _remove_range(*implied: bytes) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        chosen, _ = _parse_range(arguments[2:], (), implied)
+        return replies.integer(await sorted_sets.remove_range(call, call.key(arguments[1]), chosen))
+
+    return run
+
+
+async def zrangestore(call: Call, arguments: list[bytes]) -> bytes:
+    """ZRANGESTORE destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]"""
+    chosen, _ = _parse_range(arguments[3:], (_BY_SCORE, _BY_NAME, _REVERSE, _LIMIT), ())
+    target, source = call.key(arguments[1]), call.key(arguments[2])
+    return replies.integer(await sorted_sets.store_range(call, target, source, chosen))
+
+
+_ALL: Final = (_BY_SCORE, _BY_NAME, _REVERSE, _LIMIT, _WITH_SCORES)
+_OF_SCORES: Final = (_LIMIT, _WITH_SCORES)
+
+
+# Combinations.
+
+
+def _parse_combination(
+    call: Call, arguments: list[bytes], operator: Operator, stores: bool
+) -> tuple[sorted_sets.Combination, bool]:
+    """Parse `numkeys key [key …] [option …]`. Returns the combination, and whether WITHSCORES is given."""
+    keys = [call.key(name) for name in counted_keys(arguments, 1 + stores)]
+    known = [] if operator is Operator.DIFFERENCE else [b"WEIGHTS", b"AGGREGATE"]
+    known += [] if stores else [b"WITHSCORES"]
+    how, with_scores, at = sorted_sets.Combination(keys, [1.0] * len(keys), operator), False, 2 + stores + len(keys)
+    while at < len(arguments):
+        name = arguments[at].upper()
+        at += 1
+        if name not in known:
+            raise CallerError(f"syntax error near '{arguments[at - 1][:32].decode('latin-1')}'")
+        if name == b"WITHSCORES":
+            with_scores = True
+        elif name == b"AGGREGATE" and at < len(arguments) and arguments[at].upper() in _AGGREGATES:
+            how = how._replace(aggregate=_AGGREGATES[arguments[at].upper()])
+            at += 1
+        elif name == b"WEIGHTS" and at + len(keys) <= len(arguments):
+            weights = [parse_score(text, "weight value is not a float") for text in arguments[at : at + len(keys)]]
+            how = how._replace(weights=weights)
+            at += len(keys)
+        else:
+            raise CallerError("syntax error; WEIGHTS needs one for each key, and AGGREGATE SUM, MIN or MAX")
+    return how, with_scores
+
+
+def _combining(name: str, operator: Operator, summary: str) -> Command:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        how, with_scores = _parse_combination(call, arguments, operator, stores=False)
+        entries = await slices.in_order(call, await sorted_sets.combined(call, how))
+        return await _members_reply(call, entries, with_scores)
+
+    return on_keys(name, run, 3, ANY_NUMBER, summary, READ, _GROUP, (2, 2, 1), count_at=1)
+
+
+def _storing(name: str, operator: Operator, summary: str) -> Command:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        how, _ = _parse_combination(call, arguments, operator, stores=True)
+        return replies.integer(await sorted_sets.store_combined(call, call.key(arguments[1]), how))
+
+    return on_keys(name, run, 4, ANY_NUMBER, summary, WRITE, _GROUP, (1, 3, 2), count_at=2)
+
+
+_ANY: Final = ANY_NUMBER
+_zrandmember: Final = sampling(SORTED_SET, b"WITHSCORES", replies.double)
+_zscan: Final = scanning(SORTED_SET, replies.double)
+_zintercard: Final = counting_common(sorted_sets.COMBINABLE)
+
+
+COMMANDS = [
+    on_key("zadd", zadd, 4, VERY_MANY, "Give members of a sorted set a score", WRITE, _GROUP),
+    on_key("zincrby", zincrby, 4, 4, "Add to a member's score", WRITE, _GROUP),
+    on_key("zrem", removing(SORTED_SET), 3, VERY_MANY, "Remove members of a sorted set", WRITE, _GROUP),
+    on_key("zscore", zscore, 3, 3, "The score of a member", READ, _GROUP),
+    on_key("zmscore", zmscore, 3, _ANY, "The scores of several members", READ, _GROUP),
+    on_key("zcard", counting(SORTED_SET), 2, 2, "How many members a sorted set has", READ, _GROUP),
+    on_key("zrank", zrank, 3, 4, "How many members are before this one", READ, _GROUP),
+    on_key("zrevrank", partial(zrank, reverse=True), 3, 4, "How many members are after this one", READ, _GROUP),
+    on_key("zrandmember", _zrandmember, 2, 4, "Random members of a sorted set", READ, _GROUP),
+    on_key("zscan", _zscan, 3, _ANY, "A page of members with their scores", READ, _GROUP),
+    on_key("zpopmin", zpop, 2, 3, "Take the members with the lowest scores", WRITE, _GROUP),
+    on_key("zpopmax", partial(zpop, highest=True), 2, 3, "Take the members with the highest scores", WRITE, _GROUP),
+    on_keys("zmpop", zmpop, 4, _ANY, "Take members of the first sorted set that has any", WRITE, _GROUP, (2, 2, 1), 1),
+    _reader("zrange", "Members in a range of ranks, scores or names", _ALL),
+    _reader("zrevrange", "Members in a range of ranks, the highest first", (_WITH_SCORES,), (_REVERSE,)),
+    _reader("zrangebyscore", "Members in a range of scores", _OF_SCORES, (_BY_SCORE,)),
+    _reader("zrevrangebyscore", "Members in a range of scores, the highest first", _OF_SCORES, (_BY_SCORE, _REVERSE)),
+    _reader("zrangebylex", "Members in a range of names", (_LIMIT,), (_BY_NAME,)),
+    _reader("zrevrangebylex", "Members in a range of names, the last first", (_LIMIT,), (_BY_NAME, _REVERSE)),
+    on_key("zcount", _count_range(_BY_SCORE), 4, 4, "How many members have a score in this range", READ, _GROUP),
+    on_key("zlexcount", _count_range(_BY_NAME), 4, 4, "How many members have a name in this range", READ, _GROUP),
+    on_keys("zrangestore", zrangestore, 5, ANY_NUMBER, "Store a range of members", WRITE, _GROUP, (1, 2, 1)),
+    on_key("zremrangebyrank", _remove_range(), 4, 4, "Remove members in a range of ranks", WRITE, _GROUP),
+    on_key("zremrangebyscore", _remove_range(_BY_SCORE), 4, 4, "Remove members in a range of scores", WRITE, _GROUP),
+    on_key("zremrangebylex", _remove_range(_BY_NAME), 4, 4, "Remove members in a range of names", WRITE, _GROUP),
+    _combining("zunion", Operator.UNION, "What any of these sorted sets has"),
+    _combining("zinter", Operator.INTERSECTION, "What all these sorted sets have"),
+    _combining("zdiff", Operator.DIFFERENCE, "What only the first of these sorted sets has"),
+    on_keys(
+        "zintercard", _zintercard, 3, _ANY, "How many members all these sorted sets have", READ, _GROUP, (2, 2, 1), 1
+    ),
+    _storing("zunionstore", Operator.UNION, "Store what any of these sorted sets has"),
+    _storing("zinterstore", Operator.INTERSECTION, "Store what all these sorted sets have"),
+    _storing("zdiffstore", Operator.DIFFERENCE, "Store what only the first sorted set has"),
+]
