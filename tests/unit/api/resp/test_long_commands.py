@@ -63,8 +63,9 @@ def test_another_client_is_answered_while_large_sets_are_combined(name: str, rep
     clients = Clients(defaults=BucketProperties(n=1, r=1, w=1))
     slow, other = clients.client(), clients.client()
     slow.call("SADD", "set", *KEYS)
+    slow.call("SADD", "equal", *KEYS)
     slow.transport.written = other.transport.written
-    slow.send((name, *([] if name == "SDIFF" else [20]), *["set"] * 20))
+    slow.send((name, *([] if name == "SDIFF" else [20]), *["set", "equal"] * 10))
     other.send(("PING",))
     assert other.replies() == [b"PONG", reply]
 
