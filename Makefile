@@ -12,7 +12,6 @@
 #   make check     what a change must pass, as in CI: format, lint, types, test, test-extended, releases, test-compiled
 #   make format    format the code
 #   make docs      generate docs/reference/ and parts of deploy/ from the code
-#   make client    generate the synchronous Python client from the asynchronous one
 #   make compile   compile the hot modules now (`make run` does it in the background if there is a C compiler)
 #   make wheel     build packages in dist/: one with the compiled modules for this platform, one for all
 #   make bench     measure a running cluster
@@ -57,7 +56,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-extended test-slow test-compiled releases foreign lowest check static format docs client wheel bench instructions sim sim-quick trials fuzz lock sbom clean
+.PHONY: help setup compile run quick test test-extended test-slow test-compiled releases foreign lowest check static format docs wheel bench instructions sim sim-quick trials fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -157,9 +156,6 @@ format: $(TOOLS)
 
 docs: $(INSTALLED)
 	$(BIN)/python -m tools.reference
-
-client: $(TOOLS)
-	$(BIN)/python -m tools.synchronous_client
 
 PIP_WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .
 

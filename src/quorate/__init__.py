@@ -24,8 +24,7 @@ if TYPE_CHECKING:
         SiblingsError,
         Unavailable,
     )
-    from quorate.client.synchronous import Bucket, Client, connect
-    from quorate.client.synchronous_transactions import Transaction
+    from quorate.client.synchronous import Bucket, Client, Transaction, connect
     from quorate.client.values import Codec, Got, Sibling
 
 __version__ = "0.11.0"
@@ -50,8 +49,7 @@ __all__ = [
 ]
 
 _EXPORTS = {
-    "quorate.client.synchronous": ("Bucket", "Client", "connect"),
-    "quorate.client.synchronous_transactions": ("Transaction",),
+    "quorate.client.synchronous": ("Bucket", "Client", "Transaction", "connect"),
     "quorate.client.values": ("Codec", "Got", "Sibling"),
     "quorate.base.errors": (
         "CallerError",

@@ -39,6 +39,8 @@ MANY = 5
 PROTOCOLS = re.compile(r"__(init|a?enter|a?exit|a?iter|await|len|bool|getitem|contains)__")
 BUILT_BY_USERS = re.compile(r"Got|Sibling|.*(Error|Unknown|Unavailable|Overloaded|NotMet)")
 """Classes whose constructors programs call, in their own tests for example."""
+HELPERS = re.compile(r"_|Lifetime")
+"""Classes that no public method returns."""
 KEYED_BY_DATA = re.compile(r"n\d+|[\d.@:]+|n\d+\W.*|probe.*")
 """Members of JSON objects that are named after a node, a number or a bucket."""
 COUNTERS = ("counters", "comparisons")
@@ -78,7 +80,7 @@ def declared() -> Facts:
     for name, module in list(sys.modules.items()):
         if re.fullmatch(r"quorate\.client\.a?synchronous_(collections|locks)", name):
             for kind in vars(module).values():  # What `Bucket.map`, `Bucket.lock` and the like return.
-                if inspect.isclass(kind) and kind.__module__ == name and not kind.__name__.startswith("_"):
+                if inspect.isclass(kind) and kind.__module__ == name and not HELPERS.match(kind.__name__):
                     yield from below(f"python / {name}.{kind.__name__}", python_object(kind))
     ring = sys.modules.get("quorate.dynamo.ring.ring") or sys.modules["quorate.core.ring.ring"]  # Moved after 0.10.
     for kind in (ring.Ring, ring.Member):  # What `Client.ring` returns.

@@ -1,11 +1,7 @@
-"""The asynchronous client: `quorate.aio.connect`.
-
-`synchronous` is generated from this module: run `make client` after a change.
-"""
+"""The asynchronous client: `quorate.aio.connect`."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
 from datetime import timedelta
 from functools import partial
@@ -19,9 +15,9 @@ from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set,
 from quorate.client.asynchronous_indexes import Changes, Index, ask_indexes, paged, set_feed
 from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
+from quorate.client.calls import Calls
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.connections.tls import without_scheme
-from quorate.client.policy.leases import Lease
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
 from quorate.client.wire import commands
@@ -33,7 +29,6 @@ from quorate.dynamo.ring.ring import Ring
 T = TypeVar("T")
 KeyT = TypeVar("KeyT", bound=Key)
 
-_CONCURRENT_GETS = 256
 _CONVERSION_POLL_S = 0.1
 _CONVERSION_POLLS_MAX = 6_000
 
@@ -41,7 +36,7 @@ _CONVERSION_POLLS_MAX = 6_000
 class Client:
     """A client of a Quorate cluster. Create one with `connect`."""
 
-    def __init__(self, calls: AsyncCalls) -> None:
+    def __init__(self, calls: Calls) -> None:
         self._calls = calls
 
     async def __aenter__(self) -> Client:
@@ -51,7 +46,10 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close all connections. Idempotent. Calls that are under way end as if their connections were lost."""
+        """Close all connections. Idempotent.
+
+        Asynchronous calls that are under way end as if their connections were lost, and others in their own time.
+        """
         await self._calls.close()
 
     def bucket(self, name: str | bytes, codec: Codec | None = None) -> Bucket:
@@ -115,7 +113,7 @@ class Bucket:
 
     __slots__ = ("_calls", "_codec", "_name")
 
-    def __init__(self, calls: AsyncCalls, name: bytes, codec: Codec | None) -> None:
+    def __init__(self, calls: Calls, name: bytes, codec: Codec | None) -> None:
         self._calls = calls
         self._name = name
         self._codec = codec
@@ -182,7 +180,7 @@ class Bucket:
         if isinstance(keys, str | bytes):
             raise CallerError("get_many takes a list of keys; to read one key, use get")
         wanted = list(keys)
-        found = await _concurrently(partial(self.get, r=r, codec=codec, timeout_ms=timeout_ms), wanted)
+        found = await self._calls.map(partial(self.get, r=r, codec=codec, timeout_ms=timeout_ms), wanted)
         return dict(zip(wanted, found, strict=True))
 
     async def contains(self, key: Key, timeout_ms: float | None = None) -> bool:
@@ -250,7 +248,7 @@ class Bucket:
                 return await self._update(key, change, merge, ttl, timeout_ms)
             except Unavailable as error:
                 if isinstance(error, Overloaded):
-                    await asyncio.sleep(error.retry_after_ms / 1000)
+                    await self._calls.sleep(error.retry_after_ms / 1000)
         return await self._update(key, change, merge, ttl, timeout_ms)
 
     async def _update(
@@ -285,7 +283,7 @@ class Bucket:
                     pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
                     if not pause_ms:
                         raise always_outrun(error) from None
-                    await asyncio.sleep(pause_ms / 1000)
+                    await self._calls.sleep(pause_ms / 1000)
                 except Unavailable:
                     if not time.blames_crowd(monotonic() * 1000):
                         raise
@@ -417,13 +415,13 @@ class Bucket:
         The lock expires after `ttl` seconds. Acquiring it waits up to `timeout` seconds for another holder, or not at
         all with 0.
         """
-        return Lock(Bucket(self._calls, self._name, None), Lease(name, ttl, timeout))
+        return Lock(Bucket(self._calls, self._name, None), self._calls.sleep, name, ttl, timeout)
 
     async def properties(self) -> dict[str, Any]:
         """Return the bucket's properties, such as n, r, w, conflicts, ttl and durability."""
         return await _document(self._calls, commands.bucket_command(self._name, {}))
 
-    async def configure(self, **changes: Any) -> dict[str, Any]:
+    async def configure(self, /, **changes: Any) -> dict[str, Any]:
         """Change properties, such as `n=3, r=2, w=2, conflicts="lww", ttl=60`, and return all properties.
 
         `conflicts` is "siblings", "lww" or "none". A property that is None follows the cluster's defaults again.
@@ -434,25 +432,18 @@ class Bucket:
         found = await _document(self._calls, commands.bucket_command(self._name, changes))
         wanted = found.get("becomes", {}).get("conflicts") if "conflicts" in changes else None
         for _ in range(_CONVERSION_POLLS_MAX if wanted else 0):
-            await asyncio.sleep(_CONVERSION_POLL_S)
+            await self._calls.sleep(_CONVERSION_POLL_S)
             found = await self.properties()
             if found["conflicts"] == wanted:
                 # Wait once more, because the other nodes switch a moment after the one that answered.
-                await asyncio.sleep(_CONVERSION_POLL_S)
+                await self._calls.sleep(_CONVERSION_POLL_S)
                 break
             if "becomes" not in found:
                 raise Unavailable("the change of conflicts was taken back, by an operator or because a member is down")
         return found
 
 
-async def _concurrently(get: Callable[[Key], Coroutine[Any, Any, Got]], keys: Sequence[Key]) -> list[Got]:
-    found: list[Got] = []
-    for start in range(0, len(keys), _CONCURRENT_GETS):
-        found += await asyncio.gather(*map(get, keys[start : start + _CONCURRENT_GETS]))
-    return found
-
-
-async def _document(calls: AsyncCalls, command: Command) -> dict[str, Any]:
+async def _document(calls: Calls, command: Command) -> dict[str, Any]:
     timeout_ms = commands.patient_ms(calls.timeout_ms)
     if command.safety is Safety.ONCE:
         # Double the limit: an attempt gets half of the call's time, and an unanswered change cannot be sent again.
@@ -464,10 +455,8 @@ async def _document(calls: AsyncCalls, command: Command) -> dict[str, Any]:
 class Connecting:
     """The result of `connect`. Await it to get a `Client`, or enter it with `async with`."""
 
-    def __init__(
-        self, seeds: Sequence[str], password: str | None, timeout_ms: float, tls: SSLContext | None, region: str | None
-    ) -> None:
-        self._arguments = (seeds, password, timeout_ms, tls, region)
+    def __init__(self, make_calls: Callable[[], AsyncCalls]) -> None:
+        self._make_calls = make_calls
         self._client: Client | None = None
 
     def __await__(self) -> Generator[Any, None, Client]:
@@ -482,7 +471,7 @@ class Connecting:
             await self._client.close()
 
     async def _connect(self) -> Client:
-        calls = AsyncCalls(*self._arguments)
+        calls = self._make_calls()
         await calls.start()
         return Client(calls)
 
@@ -507,4 +496,5 @@ def connect(
     """
     addresses, tls = without_scheme(seeds, ssl)
     login = credentials(user, password)
-    return Connecting(commands.seed_addresses(addresses), login, commands.check_timeout(timeout_ms), tls, region)
+    found, timeout_ms = commands.seed_addresses(addresses), commands.check_timeout(timeout_ms)
+    return Connecting(partial(AsyncCalls, found, login, timeout_ms, tls, region))

@@ -1,33 +1,41 @@
 """Counters, maps, sets and sorted sets of the asynchronous client.
 
-`synchronous_collections` is generated from this module: run `make client` after a change.
+Fields and members are text or bytes, and are returned as text. A map's values stay readable for Redis clients: text is
+stored as it is, and everything else as JSON. Text that looks like JSON, such as "3", is stored with quotes, so that it
+is returned as text. Bytes need a codec.
 """
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Mapping
-from math import inf
-from typing import Any, Generic, TypeVar
+import json
+from collections.abc import Callable, ItemsView, Mapping
+from functools import partial
+from math import inf, isnan
+from types import NoneType
+from typing import Any, Final, TypeVar
 
-from quorate.base.errors import OutcomeUnknown, QuorateError, WrongType
-from quorate.client.calls.asynchronous import AsyncCalls
-from quorate.client.values import Codec
-from quorate.client.wire.collection_commands import (
-    CounterCommands,
-    MapCommands,
-    Number,
-    Question,
-    SetCommands,
-    SortedSetCommands,
-    TypedKey,
-)
-from quorate.client.wire.commands import Key, Seconds
+from quorate.base.errors import CallerError, OutcomeUnknown, PeerError, QuorateError, WrongType
+from quorate.base.keyspace import slot_of_name
+from quorate.client.calls import Calls
+from quorate.client.values import Codec, encode_value
+from quorate.client.wire.commands import Key, Seconds, key_text, name_of, seconds_of
+from quorate.client.wire.protocol import Command, Safety, encode
 
 T = TypeVar("T")
-CommandsT = TypeVar("CommandsT", bound=TypedKey)
+Number = int | float
+
+_TYPES: Final = {
+    "string": ("a plain value", "bucket.get"),
+    "hash": ("a map", "bucket.map"),
+    "list": ("a list", "bucket.get"),
+    "set": ("a set", "bucket.set"),
+    "stream": ("a stream", "bucket.get"),
+    "zset": ("a sorted set", "bucket.sorted_set"),
+}
+"""For each Redis type, its name in Python and the method that reads it, for error messages."""
 
 
-class _Value(Generic[CommandsT]):
+class _Value:
     """The base class of counters, maps, sets and sorted sets.
 
     Every call raises `CallerError` for wrong arguments or a key of another type, `Unavailable` if it was certainly not
@@ -35,101 +43,120 @@ class _Value(Generic[CommandsT]):
     an increment, which might then count twice.
     """
 
-    __slots__ = ("_bucket", "_calls", "_commands")
+    __slots__ = ("_bucket", "_calls", "_codec", "_key", "_name")
 
-    def __init__(self, calls: AsyncCalls, bucket: bytes, commands: CommandsT) -> None:
+    def __init__(self, calls: Calls, bucket: bytes, key: Key, codec: Codec | None = None) -> None:
         self._calls = calls
         self._bucket = bucket
-        self._commands = commands
+        self._key = key
+        self._name = name_of(bucket, key)
+        self._codec = codec
 
-    async def _do(self, question: Question[T], timeout_ms: float | None = None) -> T:
-        if question.command is None:
-            return question.read(None)
+    def _command(
+        self, verb: str, *arguments: bytes, expects: type = int, also: type | None = None, safety: Safety = Safety.READ
+    ) -> Command:
+        head = encode(verb.encode(), self._name, *arguments)
+        return Command(verb, head, expects, safety, slot_of_name(self._name), also=also)
+
+    async def _run(self, command: Command, convert: Callable[[Any], T], timeout_ms: float | None = None) -> T:
+        """Run `command`, and return its reply as `convert` makes it. Raises `PeerError` if that fails."""
         try:
-            return question.read(await self._calls.execute(question.command, self._bucket, timeout_ms))
+            reply = await self._calls.execute(command, self._bucket, timeout_ms)
         except OutcomeUnknown as error:
-            if question.repeatable:
-                error.repeat = lambda timeout_ms: self._do(question, timeout_ms)
+            if command.safety is Safety.REPEATABLE:
+                error.repeat = partial(self._run, command, convert)
             raise
         except WrongType:
-            raise self._commands.other_type(await self._type(timeout_ms)) from None
-
-    async def _type(self, timeout_ms: float | None) -> str:
-        """Return the Redis type of the key, or an empty string if it cannot be read."""
-        question = self._commands.type()
-        assert question.command is not None
+            raise await self._other_type(timeout_ms) from None
         try:
-            return question.read(await self._calls.execute(question.command, self._bucket, timeout_ms))
+            return convert(reply)
+        except (TypeError, ValueError, AttributeError):
+            raise PeerError(f"the node's reply to {command.verb} is malformed") from None
+
+    async def _change_all(self, verb: str, arguments: list[bytes]) -> int:
+        """Change the members in `arguments`. If there are none, nothing is sent."""
+        return await self._run(self._command(verb, *arguments, safety=Safety.REPEATABLE), int) if arguments else 0
+
+    async def _increment(self, verb: str, *field: bytes, amount: Number) -> Number:
+        """Run INCRBY or HINCRBY, or its form for floats."""
+        if isinstance(_checked(amount), int):
+            return await self._run(self._command(verb, *field, b"%d" % amount, safety=Safety.ONCE), int)
+        command = self._command(f"{verb}FLOAT", *field, _text(amount), expects=bytes, safety=Safety.ONCE)
+        return await self._run(command, _number)
+
+    async def _other_type(self, timeout_ms: float | None) -> WrongType:
+        """Return the error for a key of another type, which names that type if it can be read."""
+        try:
+            found = await self._calls.execute(self._command("TYPE", expects=bytes), self._bucket, timeout_ms)
         except QuorateError:
-            return ""
+            found = b""
+        held, method = _TYPES.get(key_text(found), ("a value of another type", "bucket.get"))
+        return WrongType(
+            f"the key {self._key!r} holds {held}; read it with {method}({self._key!r}), use another key, or delete it"
+        )
 
 
-class Lifetime(_Value[TypedKey]):
+class Lifetime(_Value):
     """Reads and sets the TTL of a key of any type, for `Bucket.expire` and `Bucket.ttl`."""
 
     __slots__ = ()
 
-    def __init__(self, calls: AsyncCalls, bucket: bytes, key: Key) -> None:
-        super().__init__(calls, bucket, TypedKey(bucket, key))
-
     async def change(self, seconds: Seconds | None, timeout_ms: float | None) -> None:
-        await self._do(self._commands.expire(seconds), timeout_ms)
+        ttl = seconds_of(seconds or 0)
+        verb, arguments = ("EXPIRE", [ttl]) if seconds else ("PERSIST", [])
+        await self._run(self._command(verb, *arguments, safety=Safety.REPEATABLE), lambda _: None, timeout_ms)
 
     async def left(self, timeout_ms: float | None) -> int | None:
-        return await self._do(self._commands.time_left(), timeout_ms)
+        return await self._run(self._command("PTTL"), _seconds_left, timeout_ms)
 
 
-class Counter(_Value[CounterCommands]):
+class Counter(_Value):
     """A replicated counter. Concurrent increments all count, even on both sides of a network partition."""
 
     __slots__ = ()
 
-    def __init__(self, calls: AsyncCalls, bucket: bytes, key: Key) -> None:
-        super().__init__(calls, bucket, CounterCommands(bucket, key))
-
     async def get(self) -> Number:
         """Return the counter's value, or 0 if it does not exist."""
-        return await self._do(self._commands.get())
+        return await self._run(self._command("GET", expects=bytes, also=NoneType), lambda reply: _number(reply or b"0"))
 
     async def increment(self, amount: Number = 1) -> Number:
         """Add `amount`, which may be negative, and return the new value."""
-        return await self._do(self._commands.increment(amount))
+        return await self._increment("INCRBY", amount=amount)
 
 
-class Map(_Value[MapCommands]):
+class Map(_Value):
     """A map from fields to text, numbers or other JSON values. Changes of different fields never conflict."""
 
     __slots__ = ()
 
-    def __init__(self, calls: AsyncCalls, bucket: bytes, key: Key, codec: Codec | None) -> None:
-        super().__init__(calls, bucket, MapCommands(bucket, key, codec))
-
     async def get(self, field: Key, default: Any = None) -> Any:
         """Return the value of `field`, or `default` if the map has no such field."""
-        return await self._do(self._commands.get(field, default))
+        command = self._command("HGET", _member(field), expects=bytes, also=NoneType)
+        return await self._run(command, lambda reply: default if reply is None else _loaded(self._codec, reply))
 
     async def put(self, field: Key, value: Any) -> None:
         """Store a field's value."""
-        await self._do(self._commands.put({field: value}))
+        await self.update({field: value})
 
     async def update(self, values: Mapping[Any, Any]) -> None:
         """Store several fields in one atomic write."""
-        await self._do(self._commands.put(values))
+        pairs = [(_member(field), _stored(self._codec, value)) for field, value in values.items()]
+        await self._change_all("HSET", [part for pair in pairs for part in pair])
 
     async def increment(self, field: Key, amount: Number = 1) -> Number:
         """Add `amount` to the number in `field`, as a counter does, and return the new number."""
-        return await self._do(self._commands.increment(field, amount))
+        return await self._increment("HINCRBY", _member(field), amount=amount)
 
     async def remove(self, *fields: Key) -> int:
         """Remove `fields`, and return how many of them existed."""
-        return await self._do(self._commands.remove(fields))
+        return await self._change_all("HDEL", [_member(field) for field in fields])
 
     async def contains(self, field: Key) -> bool:
-        return await self._do(self._commands.contains(field))
+        return await self._run(self._command("HEXISTS", _member(field)), bool)
 
     async def keys(self) -> list[str]:
         """Return the names of all fields."""
-        return await self._do(self._commands.keys())
+        return await self._run(self._command("HKEYS", expects=list), lambda reply: [key_text(field) for field in reply])
 
     async def items(self) -> ItemsView[str, Any]:
         """All fields with their values, in one read."""
@@ -137,72 +164,70 @@ class Map(_Value[MapCommands]):
 
     async def all(self) -> dict[str, Any]:
         """All fields with their values, in one read."""
-        return await self._do(self._commands.all())
+        return await self._run(self._command("HGETALL", expects=list), partial(_mapping, partial(_loaded, self._codec)))
 
     async def size(self) -> int:
-        return await self._do(self._commands.size())
+        return await self._run(self._command("HLEN"), int)
 
 
-class Set(_Value[SetCommands]):
+class Set(_Value):
     """An unordered set. If a member is added and removed concurrently, as in a network partition, it stays."""
 
     __slots__ = ()
 
-    def __init__(self, calls: AsyncCalls, bucket: bytes, key: Key) -> None:
-        super().__init__(calls, bucket, SetCommands(bucket, key))
-
     async def add(self, *members: Key) -> int:
         """Add `members`, and return how many of them are new."""
-        return await self._do(self._commands.add(members))
+        return await self._change_all("SADD", [_member(member) for member in members])
 
     async def remove(self, *members: Key) -> int:
         """Remove `members`, and return how many of them existed."""
-        return await self._do(self._commands.remove(members))
+        return await self._change_all("SREM", [_member(member) for member in members])
 
     async def contains(self, member: Key) -> bool:
-        return await self._do(self._commands.contains(member))
+        return await self._run(self._command("SISMEMBER", _member(member)), bool)
 
     async def all(self) -> set[str]:
         """Return all members of the set."""
-        return await self._do(self._commands.all())
+        return await self._run(self._command("SMEMBERS", expects=list), lambda reply: set(map(key_text, reply)))
 
     async def size(self) -> int:
-        return await self._do(self._commands.size())
+        return await self._run(self._command("SCARD"), int)
 
 
-class SortedSet(_Value[SortedSetCommands]):
+class SortedSet(_Value):
     """A set whose members each have a score, and are ordered by it."""
 
     __slots__ = ()
 
-    def __init__(self, calls: AsyncCalls, bucket: bytes, key: Key) -> None:
-        super().__init__(calls, bucket, SortedSetCommands(bucket, key))
-
     async def get(self, member: Key) -> float | None:
         """Return the score of `member`, or None if it is not in the set."""
-        return await self._do(self._commands.get(member))
+        command = self._command("ZSCORE", _member(member), expects=bytes, also=NoneType)
+        return await self._run(command, lambda reply: None if reply is None else float(reply))
 
     async def put(self, member: Key, score: Number) -> None:
         """Store a member's score."""
-        await self._do(self._commands.put({member: score}))
+        await self.update({member: score})
 
     async def update(self, scores: Mapping[Any, Number]) -> None:
         """Store several scores in one atomic write."""
-        await self._do(self._commands.put(scores))
+        pairs = [(_text(score), _member(member)) for member, score in scores.items()]
+        await self._change_all("ZADD", [part for pair in pairs for part in pair])
 
     async def increment(self, member: Key, amount: Number = 1) -> float:
         """Add `amount` to the score of `member`, which starts at 0, and return the new score. Concurrent additions all
         count."""
-        return await self._do(self._commands.increment(member, amount))
+        command = self._command("ZINCRBY", _text(amount), _member(member), expects=bytes, safety=Safety.ONCE)
+        return await self._run(command, float)
 
     async def remove(self, *members: Key) -> int:
         """Remove `members`, and return how many of them existed."""
-        return await self._do(self._commands.remove(members))
+        return await self._change_all("ZREM", [_member(member) for member in members])
 
     async def rank(self, member: Key, reverse: bool = False) -> int | None:
         """Return the position of `member`, or None if it is absent. Position 0 has the lowest score, or with `reverse`
         the highest."""
-        return await self._do(self._commands.rank(member, reverse))
+        command = self._command("ZREVRANK" if reverse else "ZRANK", _member(member), also=NoneType)
+        return await self._run(command, lambda rank: None if rank is None else int(rank))
 
     async def keys(self) -> list[str]:
         """Return all members, the one with the lowest score first."""
@@ -222,14 +247,93 @@ class SortedSet(_Value[SortedSetCommands]):
 
         With `reverse`, the highest score has position 0.
         """
-        return await self._do(self._commands.range(start, stop, reverse))
+        if stop == 0:
+            return {}
+        last = -1 if stop is None else stop - 1  # Unlike a slice, ZRANGE includes its last position.
+        return await self._scores(b"%d" % start, b"%d" % last, *([b"REV"] if reverse else []))
 
     async def between(
         self, lowest: Number = -inf, highest: Number = inf, limit: int | None = None, reverse: bool = False
     ) -> dict[str, float]:
         """Return the members with scores from `lowest` to `highest`, inclusive. With `reverse`, the highest comes
         first."""
-        return await self._do(self._commands.between(lowest, highest, limit, reverse))
+        low, high = _text(lowest), _text(highest)
+        bounds = [high, low, b"BYSCORE", b"REV"] if reverse else [low, high, b"BYSCORE"]
+        return await self._scores(*bounds, *([] if limit is None else [b"LIMIT", b"0", b"%d" % limit]))
 
     async def size(self) -> int:
-        return await self._do(self._commands.size())
+        return await self._run(self._command("ZCARD"), int)
+
+    async def _scores(self, *arguments: bytes) -> dict[str, float]:
+        command = self._command("ZRANGE", *arguments, b"WITHSCORES", expects=list)
+        return await self._run(command, partial(_mapping, float))
+
+
+def _stored(codec: Codec | None, value: Any) -> bytes:
+    if codec is not None:
+        return codec.encode(value)[0]
+    if isinstance(value, bytes | bytearray | memoryview):
+        raise CallerError("a map stores text, numbers and other JSON values; for bytes, pass a codec")
+    if isinstance(value, str) and _json_in(value) is not _NOT_JSON:
+        return json.dumps(value, ensure_ascii=False).encode()
+    return encode_value(value, None, None)[0]
+
+
+def _loaded(codec: Codec | None, data: bytes) -> Any:
+    if codec is not None:
+        return codec.decode(data, "")
+    text = key_text(data)
+    found = _json_in(text)
+    return text if found is _NOT_JSON else found
+
+
+def _member(name: object) -> bytes:
+    """The bytes of a field or member; raises `CallerError`."""
+    if isinstance(name, str):
+        return name.encode("utf-8", "surrogateescape")
+    if isinstance(name, bytes):
+        return name
+    raise CallerError(f"fields and members are str or bytes, not {type(name).__name__}")
+
+
+def _seconds_left(reply: int) -> int | None:
+    """Convert a reply to PTTL into seconds. It rounds up, so that a key that still exists never reports 0."""
+    return None if reply == -2 else 0 if reply == -1 else max(1, -(-reply // 1000))
+
+
+def _mapping(convert: Callable[[bytes], Any], reply: list[bytes]) -> dict[str, Any]:
+    """Convert a reply in which names and values alternate."""
+    return {key_text(name): convert(value) for name, value in zip(reply[::2], reply[1::2], strict=True)}
+
+
+def _checked(amount: Number) -> Number:
+    if isinstance(amount, bool) or not isinstance(amount, int | float) or isnan(amount):
+        raise CallerError(f"give a number, not {amount!r}")
+    return amount
+
+
+def _text(number: Number) -> bytes:
+    return repr(_checked(number)).encode()
+
+
+def _number(reply: bytes) -> Number:
+    text = reply.decode("ascii")
+    return int(text) if text.lstrip("-").isdigit() else float(text)
+
+
+_NOT_JSON: Final = object()
+_JSON_BEGINS: Final = frozenset('"-0123456789[{ntf \t\n\r')
+
+
+def _refuse(constant: str) -> Any:
+    """Raise an error for NaN and Infinity, which Python's parser accepts although they are not JSON."""
+    raise ValueError(constant)
+
+
+def _json_in(text: str) -> Any:
+    if not text or text[0] not in _JSON_BEGINS:
+        return _NOT_JSON
+    try:
+        return json.loads(text, parse_constant=_refuse)
+    except (ValueError, RecursionError):
+        return _NOT_JSON

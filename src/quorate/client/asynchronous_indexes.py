@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine
 from datetime import timedelta
@@ -10,7 +9,7 @@ from time import monotonic
 from typing import Any, Final, TypeVar
 
 from quorate.base.errors import CallerError
-from quorate.client.calls.asynchronous import AsyncCalls
+from quorate.client.calls import Calls
 from quorate.client.values import Codec, Got
 from quorate.client.wire import commands
 from quorate.client.wire.index_commands import (
@@ -35,7 +34,7 @@ _POLL_S: Final = 0.1
 class Index:
     """Finds keys by a field of their JSON value or hash. Made by `Bucket.index`."""
 
-    def __init__(self, calls: AsyncCalls, bucket: bytes, name: str, codec: Codec | None) -> None:
+    def __init__(self, calls: Calls, bucket: bytes, name: str, codec: Codec | None) -> None:
         self._calls = calls
         self._bucket = bucket
         self._name = name
@@ -53,7 +52,7 @@ class Index:
         ends = monotonic() + (wait.total_seconds() if isinstance(wait, timedelta) else wait)
         status = self._own(await self._ask("CREATE", self._name, self._name if field is None else field, type))
         while status["state"] != "ready" and monotonic() < ends:
-            await asyncio.sleep(_POLL_S)
+            await self._calls.sleep(_POLL_S)
             status = await self.status()
         return status
 
@@ -126,7 +125,7 @@ async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: i
             return
 
 
-async def ask_indexes(calls: AsyncCalls, action: str, bucket: bytes, *arguments: str) -> list[dict[str, Any]]:
+async def ask_indexes(calls: Calls, action: str, bucket: bytes, *arguments: str) -> list[dict[str, Any]]:
     """Run KV.INDEX, and return the status of each of the bucket's indexes."""
     return list((await _state(calls, index_command(action, bucket, *arguments))).get("indexes", ()))
 
@@ -135,7 +134,7 @@ class Changes:
     """An iterator over the changes of a bucket. Made by `Bucket.changes`."""
 
     def __init__(
-        self, calls: AsyncCalls, bucket: bytes, codec: Codec | None, cursor: str, follow: bool, partial: bool = False
+        self, calls: Calls, bucket: bytes, codec: Codec | None, cursor: str, follow: bool, partial: bool = False
     ) -> None:
         self._calls = calls
         self._bucket = bucket
@@ -162,17 +161,17 @@ class Changes:
             if not more:
                 if not self._follow:
                     return
-                await asyncio.sleep(POLL_MS / 1000)
+                await self._calls.sleep(POLL_MS / 1000)
 
 
-async def set_feed(calls: AsyncCalls, bucket: bytes, on: bool) -> None:
+async def set_feed(calls: Calls, bucket: bytes, on: bool) -> None:
     """Turn a feed on or off, and wait while it lists the bucket's keys."""
     state = await _state(calls, feed_command(bucket, on))
     while state.get("feed") == "building":
-        await asyncio.sleep(POLL_MS / 1000)
+        await calls.sleep(POLL_MS / 1000)
         state = await _state(calls, index_command("LIST", bucket))
 
 
-async def _state(calls: AsyncCalls, command: Command) -> dict[str, Any]:
+async def _state(calls: Calls, command: Command) -> dict[str, Any]:
     reply = await calls.execute(command, b"", commands.patient_ms(calls.timeout_ms))
     return commands.object_of_reply(command, reply)

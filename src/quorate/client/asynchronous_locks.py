@@ -1,21 +1,38 @@
-"""Locks of the asynchronous client. `policy.leases` has the protocol.
+"""Locks of the asynchronous client.
 
-`synchronous_locks` is generated from this module: run `make client` after a change.
+A lock is a key with a TTL in a `conflicts=none` bucket. It is written only if it is absent, and replaced or deleted
+only if it is unchanged. Its value names the holder, so a client recognises its own unanswered write.
+
+The *fencing token* is the hybrid logical clock time of the write that took the lock. In such a bucket, each write of a
+key has a later time than all earlier ones, regardless of wall clocks. Nodes forget a deleted key only after `grace`,
+when all their clocks are past it. So the tokens of a name only grow, and unused names leave nothing behind.
 """
 
 from __future__ import annotations
 
-import asyncio
-from typing import Any
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from os import getpid, urandom
+from socket import gethostname
+from time import monotonic
+from typing import Any, Final
 
-from quorate.base.errors import QuorateError
-from quorate.client.policy.leases import Lease, Steps
+from quorate.base.errors import CallerError, ConditionNotMet, LockNotHeld, OutcomeUnknown, QuorateError, Unavailable
+from quorate.client.policy.pauses import contention_pauses
+from quorate.client.values import Got
+from quorate.client.wire.commands import Key, whole_seconds
+from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.dynamo.versions.version_vectors import writes_after
+from quorate.node.versions.context_tokens import decode_context
+
+_OWN_WRITES_MAX: Final = 4
+"""How often a holder retries after finding one of its own writes in the lock that it had believed to have failed."""
 
 
 class Lock:
     """A lock that one client holds at a time. Made by `Bucket.lock`.
 
-    `async with bucket.lock("report", ttl=10) as lock:` acquires and releases it.
+    `with bucket.lock("report", ttl=10) as lock:` acquires and releases it. The asynchronous client needs `async with`.
 
     The lock expires `ttl` seconds after it was taken or extended, so that a holder that crashes does not block
     the others for ever. Therefore **it cannot promise that its holder is alone**: if the process is suspended for
@@ -26,26 +43,38 @@ class Lock:
     with each write to what the lock protects, store it there, and refuse a write whose token is smaller than the stored
     one.
 
-    An object holds the lock once, and is not for several tasks at a time.
+    An object holds the lock once, and is not for several tasks or threads at a time.
     """
 
-    __slots__ = ("_bucket", "_lease")
+    __slots__ = ("_bucket", "_context", "_ends_s", "_holder", "_name", "_sleep", "_timeout_s", "_token", "_ttl_s")
 
-    def __init__(self, bucket: Any, lease: Lease) -> None:
-        """Create a lock in `bucket`, which must have no codec."""
+    def __init__(
+        self, bucket: Any, sleep: Callable[[float], Awaitable[None]], name: Key, ttl: object, timeout: float | timedelta
+    ) -> None:
+        """`bucket` must have no codec. Raises `CallerError` if `ttl` is invalid."""
+        ttl = whole_seconds(ttl)
+        if not isinstance(ttl, int) or not 1 <= ttl <= TTL_S_MAX:
+            raise CallerError(f"the ttl of a lock is a whole number of seconds from 1 to {TTL_S_MAX}; got {ttl!r}")
         self._bucket = bucket
-        self._lease = lease
+        self._sleep = sleep
+        self._name = name
+        self._ttl_s = ttl
+        self._timeout_s = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
+        self._holder = ""
+        self._context = ""
+        """The context of this client's last write of the lock."""
+        self._ends_s = 0.0
+        self._token = 0
 
     @property
     def token(self) -> int:
         """The fencing token; 0 if the lock is not held."""
-        return self._lease.token
+        return self._token
 
     @property
     def seconds_left(self) -> float:
-        """The time until the lock expires, by this process's clock. The process may be suspended at any moment after
-        that."""
-        return self._lease.seconds_left
+        """The time until the lock expires, by the clock of this process, which may be suspended at any moment."""
+        return max(0.0, self._ends_s - monotonic()) if self._token else 0.0
 
     async def acquire(self) -> int:
         """Wait for the lock, and take it; gives the fencing token.
@@ -54,36 +83,85 @@ class Lock:
         `Unavailable` or `OutcomeUnknown` if the nodes do not answer. In the last case, and if the task is cancelled,
         the lock may be taken; it then expires.
         """
-        await self._do(self._lease.acquire())
-        return self._lease.token
+        if self._token:
+            raise CallerError("this object holds the lock already: release it, or make another object for the lock")
+        self._holder = f"{gethostname()}, process {getpid()}, {urandom(8).hex()}"
+        pauses = contention_pauses((monotonic() + self._timeout_s) * 1000)
+        condition: dict[str, Any] = {"if_absent": True}
+        failure: QuorateError
+        while True:
+            try:
+                await self._write(**condition)
+                token = decode_context(self._context).time
+                if token and monotonic() < self._ends_s:
+                    self._token = token
+                    return token
+                condition = {"if_context": self._context}
+                failure = LockNotHeld(f"it took longer than {self._ttl_s} s to take the lock: choose a longer ttl")
+            except ConditionNotMet as error:
+                condition = {"if_context": error.got.context} if self._is_own(error.got) else {"if_absent": True}
+                failure = LockNotHeld(f"the lock {self._name!r} is held by {_holder_of(error.got)}")
+            except (Unavailable, OutcomeUnknown) as error:
+                failure = error
+            pause_ms = pauses.next_ms(monotonic() * 1000)
+            if not pause_ms:
+                raise failure
+            await self._sleep(pause_ms / 1000)
 
     async def extend(self) -> None:
         """Hold the lock for `ttl` seconds from now. Raises `LockNotHeld` if it has expired and was taken since."""
-        await self._do(self._lease.extend())
+        await self._if_own(lambda context: self._write(if_context=context))
 
     async def release(self) -> None:
         """Let others take the lock. Raises `LockNotHeld` if it has expired and was taken since: theirs stays."""
-        await self._do(self._lease.release())
+        await self._if_own(lambda context: self._bucket.delete(self._name, if_context=context))
+        self._token = 0
 
     async def __aenter__(self) -> Lock:
         await self.acquire()
         return self
 
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
-        await self._do(self._lease.leave(failed=error is not None))
+        try:
+            if self._token:
+                await self.release()
+        except (Unavailable, OutcomeUnknown):
+            pass  # The release has failed, so the lock will expire instead.
+        except LockNotHeld:
+            if error is None:  # Do not hide the block's own error.
+                raise
+        finally:
+            self._token = 0
 
-    async def _do(self, steps: Steps) -> None:
-        result, failure = None, None
-        while True:
+    async def _write(self, **condition: Any) -> None:
+        began_s = monotonic()
+        self._context = await self._bucket.put(self._name, self._holder, ttl=self._ttl_s, **condition)
+        self._ends_s = began_s + self._ttl_s
+
+    async def _if_own(self, change: Callable[[str], Awaitable[object]]) -> None:
+        """Change the lock unless another client has taken it."""
+        if not self._token:
+            raise CallerError("the lock is not held: acquire it first")
+        for _ in range(_OWN_WRITES_MAX):
             try:
-                step = steps.send(result) if failure is None else steps.throw(failure)
-            except StopIteration:
+                await change(self._context)
                 return
-            result, failure = None, None
-            try:
-                if isinstance(step, float):
-                    await asyncio.sleep(step)
-                else:
-                    result = await step(self._bucket)
-            except QuorateError as error:
-                failure = error
+            except ConditionNotMet as error:
+                if not (self._is_own(error.got) or self._has_only_expired(error.got)):
+                    break
+                self._context = error.got.context
+        self._token = 0
+        raise LockNotHeld(f"the lock {self._name!r} has expired, and another client has taken it since")
+
+    def _is_own(self, got: Got) -> bool:
+        return _holder_of(got) == self._holder
+
+    def _has_only_expired(self, got: Got) -> bool:
+        """True if the lock's expiry is the only write since this client's last one, so no other client has held it."""
+        if got or not got.context or monotonic() < self._ends_s:
+            return False
+        return writes_after(decode_context(got.context).clock, decode_context(self._context).clock) == 1
+
+
+def _holder_of(got: Got) -> str:
+    return got.siblings[0].data.decode("utf-8", "replace") if got else "a client that has just released it"

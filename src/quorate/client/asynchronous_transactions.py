@@ -1,21 +1,18 @@
-"""Transactions of the asynchronous client.
-
-`synchronous_transactions` is generated from this module: run `make client` after a change.
-"""
+"""Transactions of the asynchronous client."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Coroutine
 from time import monotonic
 from typing import Any, TypeVar
 
 from quorate.base.errors import Unavailable
-from quorate.client.calls.asynchronous import AsyncCalls
+from quorate.client.calls import Calls
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.values import Codec, Got
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Key, Seconds
+from quorate.client.wire.protocol import Command, Reply
 from quorate.client.wire.transaction_log import Replies, TransactionLog
 
 T = TypeVar("T")
@@ -24,25 +21,31 @@ T = TypeVar("T")
 class Transaction:
     """A running transaction, which `Client.transaction` passes to its function."""
 
-    def __init__(self, calls: AsyncCalls, log: TransactionLog, time: TransactionTime) -> None:
+    def __init__(self, calls: Calls, log: TransactionLog, time: TransactionTime) -> None:
         self._calls = calls
         self._log = log
         self._time = time
 
     def bucket(self, name: str | bytes, codec: Codec | None = None) -> TransactionBucket:
         """A `conflicts=none` bucket, as this transaction sees it."""
-        return TransactionBucket(self._calls, self._log, self._time, commands.bucket_of(name), codec)
+        return TransactionBucket(self, commands.bucket_of(name), codec)
+
+    async def _commit(self) -> Replies | None:
+        """Return None on success, or the keys' current values after a conflict."""
+        commit = self._log.command()
+        reply = None if commit is None else await self._execute(*commit)
+        return self._log.snapshot_in(reply) if isinstance(reply, list) else None
+
+    async def _execute(self, command: Command, bucket: bytes) -> Reply:
+        return await self._calls.execute(command, bucket, self._time.request_ms(monotonic() * 1000))
 
 
 class TransactionBucket:
     """Reads and writes inside a transaction. Other clients see the writes when the transaction commits."""
 
-    def __init__(
-        self, calls: AsyncCalls, log: TransactionLog, time: TransactionTime, name: bytes, codec: Codec | None
-    ) -> None:
-        self._calls = calls
-        self._log = log
-        self._time = time
+    def __init__(self, transaction: Transaction, name: bytes, codec: Codec | None) -> None:
+        self._transaction = transaction
+        self._log = transaction._log
         self._name = name
         self._codec = codec
 
@@ -52,8 +55,7 @@ class TransactionBucket:
         got = self._log.known(name, codec)
         if got is not None:
             return got
-        command = commands.get_command(self._name, key, None)
-        reply = await self._calls.execute(command, self._name, self._time.request_ms(monotonic() * 1000))
+        reply = await self._transaction._execute(commands.get_command(self._name, key, None), self._name)
         return self._log.read(name, reply, codec)
 
     async def put(
@@ -75,38 +77,30 @@ class TransactionBucket:
 Function = Callable[[Transaction], Coroutine[Any, Any, T]]
 
 
-async def run_transaction(calls: AsyncCalls, function: Function[T], timeout_ms: float | None) -> T:
+async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float | None) -> T:
     """Run `function` and commit its writes, repeating both after a conflict. Implements `Client.transaction`."""
     time = TransactionTime(monotonic() * 1000, None if timeout_ms is None else commands.check_timeout(timeout_ms))
     snapshot: Replies | None = None
     while True:
         log = TransactionLog(snapshot)
+        transaction = Transaction(calls, log, time)
         try:
-            result = await function(Transaction(calls, log, time))
+            result = await function(transaction)
         except Unavailable:
             log.close(failed=True)
             raise
         except Exception:
             # Validate the reads before raising, because the error may have come from an inconsistent view of the keys.
             log.close(failed=True)
-            snapshot = await _commit(calls, log, time)
+            snapshot = await transaction._commit()
             if snapshot is None:
                 raise
         else:
             log.close(failed=False)
-            snapshot = await _commit(calls, log, time)
+            snapshot = await transaction._commit()
             if snapshot is None:
                 return result
         pause_ms = time.pause_ms(monotonic() * 1000, log.writes)
         if pause_ms:
             snapshot = None
-            await asyncio.sleep(pause_ms / 1000)
-
-
-async def _commit(calls: AsyncCalls, log: TransactionLog, time: TransactionTime) -> Replies | None:
-    """Commit the transaction. Return None on success, or the keys' current values after a conflict."""
-    commit = log.command()
-    if commit is None:
-        return None
-    reply = await calls.execute(*commit, time.request_ms(monotonic() * 1000))
-    return log.snapshot_in(reply) if isinstance(reply, list) else None
+            await calls.sleep(pause_ms / 1000)

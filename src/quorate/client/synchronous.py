@@ -1,122 +1,135 @@
-# Generated from asynchronous.py by `make client`. Do not edit.
-"""The synchronous client: `quorate.connect`. Many threads may use one client at the same time."""
+"""The synchronous client: `quorate.connect`. Many threads may use one client at the same time.
+
+Its classes wrap those of the asynchronous client (see `blocking`), where all methods are documented.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import partial
 from ssl import SSLContext
-from time import monotonic, sleep
 from typing import Any, TypeVar, overload
 
-from quorate.base.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
+from quorate.base.errors import OutcomeUnknown
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.client import asynchronous as aio
+from quorate.client import asynchronous_indexes as indexes
+from quorate.client import asynchronous_transactions as transactions
+from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.connections.tls import without_scheme
-from quorate.client.policy.leases import Lease
-from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
-from quorate.client.synchronous_collections import Counter, Lifetime, Map, Set, SortedSet
-from quorate.client.synchronous_indexes import Changes, Index, ask_indexes, paged, set_feed
+from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.synchronous_locks import Lock
-from quorate.client.synchronous_transactions import Function, run_transaction
-from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
+from quorate.client.values import Codec, Got, got_of_reply, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.credentials import credentials
-from quorate.client.wire.protocol import Command, Safety
-from quorate.dynamo.ring.ring import Ring
+from quorate.client.wire.protocol import Command
 
 T = TypeVar("T")
-KeyT = TypeVar("KeyT", bound=Key)
-
-_CONCURRENT_GETS = 8
-_CONVERSION_POLL_S = 0.1
-_CONVERSION_POLLS_MAX = 6_000
 
 
-class Client:
-    """A client of a Quorate cluster. Create one with `connect`."""
+class Index(Blocking[indexes.Index]):
+    create = blocking(indexes.Index.create)
+    drop = blocking(indexes.Index.drop)
+    status = blocking(indexes.Index.status)
+    page = blocking(indexes.Index.page)
+    query = iterating(indexes.Index.query)
 
+    @property
+    def incomplete(self) -> bool:
+        return self._inner.incomplete
+
+
+class Changes(Blocking[indexes.Changes]):
+    __iter__ = iterating(indexes.Changes.__aiter__)
+
+    @property
+    def cursor(self) -> str:
+        """The position to resume from. Store it after handling a change. Resuming may repeat some changes."""
+        return self._inner.cursor
+
+    @cursor.setter
+    def cursor(self, cursor: str) -> None:
+        self._inner.cursor = cursor
+
+    @property
+    def incomplete(self) -> bool:
+        return self._inner.incomplete
+
+
+class TransactionBucket(Blocking[transactions.TransactionBucket]):
+    get = blocking(transactions.TransactionBucket.get)
+    put = blocking(transactions.TransactionBucket.put)
+    delete = blocking(transactions.TransactionBucket.delete)
+
+
+class Transaction(Blocking[transactions.Transaction]):
+    def bucket(self, name: str | bytes, codec: Codec | None = None) -> TransactionBucket:
+        """A `conflicts=none` bucket, as this transaction sees it."""
+        return TransactionBucket(self._inner.bucket(name, codec))
+
+
+Function = Callable[[Transaction], T]
+
+
+class Client(Blocking[aio.Client]):
     def __init__(self, calls: SyncCalls) -> None:
+        super().__init__(aio.Client(calls))
         self._calls = calls
+
+    close = blocking(aio.Client.close)
+    status = blocking(aio.Client.status)
+    ring = blocking(aio.Client.ring)
+    where = blocking(aio.Client.where)
+    buckets = blocking(aio.Client.buckets)
+    bucket_sizes = blocking(aio.Client.bucket_sizes)
+    __exit__ = blocking(aio.Client.__aexit__)
 
     def __enter__(self) -> Client:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        """Close all connections. Idempotent. Calls that are under way on other threads end in their own time."""
-        self._calls.close()
-
     def bucket(self, name: str | bytes, codec: Codec | None = None) -> Bucket:
-        """Return the bucket `name`, which need not exist yet. Raises `CallerError` if the name is invalid.
-
-        `codec` encodes and decodes the bucket's values, unless a call passes its own.
-        """
         return Bucket(self._calls, commands.bucket_of(name), codec)
 
     def transaction(self, function: Function[T], timeout_ms: float | None = None) -> T:
-        """Run `function(tx)` as one transaction on any keys of `conflicts=none` buckets, and return its result.
+        async def run(transaction: transactions.Transaction) -> T:
+            return function(Transaction(transaction))
 
-        The function reads and writes through `tx.bucket(name)`. Its writes take effect together when it returns, and
-        not at all if it raises. If a key that it has read changes before then, its result or exception is discarded and
-        it runs again, so it should have no other effects.
-
-        Nothing was written after `CallerError`, `Unavailable`, or `ConditionNotMet`, which means that other clients
-        were faster for `timeout_ms` (by default a minute). After `OutcomeUnknown`, either all writes take effect or
-        none: read the keys to find out.
-        """
-        return run_transaction(self._calls, function, timeout_ms)
-
-    def status(self) -> dict[str, Any]:
-        """Return the state of the cluster as one node sees it, with a report from every reachable node."""
-        return _document(self._calls, commands.status_command())
-
-    def ring(self) -> Ring:
-        """Fetch the current ring, which shows the owner of each partition for reads."""
-        command = commands.ring_command(None)
-        reply = self._calls.execute(command, b"", commands.patient_ms(self._calls.timeout_ms))
-        return commands.ring_of_reply(reply)[0]
-
-    def where(self, bucket: str | bytes, key: Key) -> dict[str, Any]:
-        """Return a key's slot, partition and preference list, and what each replica currently stores for it."""
-        return _document(self._calls, commands.where_command(commands.bucket_of(bucket), key))
-
-    def buckets(self) -> dict[str, Any]:
-        """Return the properties of each bucket that has any set, by name."""
-        return _document(self._calls, commands.buckets_command())
-
-    def bucket_sizes(self) -> dict[str, dict[str, int]]:
-        """Return the estimated `keys` and `bytes` of each bucket that holds data, by name. Raises `Unavailable`."""
-        sizes: dict[str, dict[str, int]] = {}
-        cursor: Any = ""
-        while cursor is not None:
-            page = _document(self._calls, commands.sizes_command(cursor))
-            if not page["complete"]:
-                raise Unavailable("some partitions have no reachable replica, so buckets could be missing")
-            sizes.update({one.pop("bucket"): one for one in page["buckets"]})
-            cursor = page["cursor"]
-        return sizes
+        return finish(self._inner.transaction(run, timeout_ms))
 
 
-class Bucket:
-    """A named set of keys that share their properties. Get one with `Client.bucket`.
-
-    Every call raises `CallerError` for wrong arguments, and `Unavailable` or `Overloaded` if it was certainly not done.
-    A write raises `OutcomeUnknown` if it may have been done, and that error's `retry()` repeats it safely. `timeout_ms`
-    limits a call with all its retries. A TTL is a number of seconds, or a `timedelta`.
-    """
-
+class Bucket(Blocking[aio.Bucket]):
     __slots__ = ("_calls", "_codec", "_name")
 
     def __init__(self, calls: SyncCalls, name: bytes, codec: Codec | None) -> None:
+        super().__init__(aio.Bucket(calls, name, codec))
         self._calls = calls
         self._name = name
         self._codec = codec
+
+    get_many = blocking(aio.Bucket.get_many)
+    contains = blocking(aio.Bucket.contains)
+    delete = blocking(aio.Bucket.delete)
+    update = blocking(aio.Bucket.update)
+    expire = blocking(aio.Bucket.expire)
+    ttl = blocking(aio.Bucket.ttl)
+    keys = iterating(aio.Bucket.keys)
+    keys_page = blocking(aio.Bucket.keys_page)
+    range = iterating(aio.Bucket.range)
+    range_page = blocking(aio.Bucket.range_page)
+    indexes = blocking(aio.Bucket.indexes)
+    feed = blocking(aio.Bucket.feed)
+    properties = blocking(aio.Bucket.properties)
+    configure = blocking(aio.Bucket.configure)
+    __contains__ = contains
+
+    # `get` and `put` are the hot path, so they do without coroutines.
+
+    def get(self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None) -> Got:
+        command = commands.get_command(self._name, key, r)
+        return got_of_reply(self._calls.run(command, self._name, timeout_ms), codec or self._codec)
 
     def put(
         self,
@@ -134,19 +147,6 @@ class Bucket:
         if_present: bool = False,
         if_context: Context | None = None,
     ) -> str:
-        """Store `value` under `key`, and return the context that covers it.
-
-        By default, the value replaces whatever the key holds. With the `context` of an earlier get or put, it replaces
-        only the values seen then. With an empty `context`, it is added as a sibling.
-
-        `w` is the number of replicas that must store it, and `ttl` the time until it expires, with 0 for never. Both
-        default to the bucket's properties. With `strict`, fallback nodes do not count towards `w`.
-
-        In a `conflicts=none` bucket, a put can have a condition: `if_absent`, `if_present`, or `if_context`, which
-        requires that the key is unchanged since that context. There, `context` acts like `if_context`. If the condition
-        is not met, nothing is stored, and `ConditionNotMet` is raised, whose `got` is the key's current content. Other
-        buckets refuse conditions with a `CallerError`.
-        """
         command = commands.put_command(
             self._name,
             key,
@@ -162,51 +162,9 @@ class Bucket:
         )
         return self._write(command, codec or self._codec, timeout_ms)
 
-    def get(self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None) -> Got:
-        """Read `key`. The result is falsy if the key is absent. `r` overrides the number of replicas that must
-        answer."""
-        command = commands.get_command(self._name, key, r)
-        return got_of_reply(self._calls.execute(command, self._name, timeout_ms), codec or self._codec)
-
-    def get_many(
-        self, keys: Iterable[KeyT], r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
-    ) -> dict[KeyT, Got]:
-        """Read `keys` concurrently, and return each with the result of its `get`, which is falsy if it is absent.
-
-        The keys are not read at one instant: use a transaction for that. `timeout_ms` applies to each key.
-        """
-        if isinstance(keys, str | bytes):
-            raise CallerError("get_many takes a list of keys; to read one key, use get")
-        wanted = list(keys)
-        found = _concurrently(partial(self.get, r=r, codec=codec, timeout_ms=timeout_ms), wanted)
-        return dict(zip(wanted, found, strict=True))
-
-    def contains(self, key: Key, timeout_ms: float | None = None) -> bool:
-        """True if `key` holds a value of any type. The value is not transferred."""
-        return self.ttl(key, timeout_ms) is not None
-
-    def delete(
-        self,
-        key: Key,
-        context: Context | None = None,
-        w: int | None = None,
-        timeout_ms: float | None = None,
-        strict: bool = False,
-        *,
-        if_context: Context | None = None,
-    ) -> str:
-        """Delete the key's values, or only those that `context` covers. Return the context that covers the deletion.
-
-        `w`, `strict` and `if_context` work as in `put`.
-        """
-        condition = commands.condition_of(context, False, False, if_context)
-        command = commands.delete_command(self._name, key, commands.operation_id(), context, w, strict, condition)
-        return self._write(command, self._codec, timeout_ms)
-
     def _write(self, command: Command, codec: Codec | None, timeout_ms: float | None) -> str:
-        """Run a put or delete command, and return the key's new context."""
         try:
-            reply: bytes | list[Any] = self._calls.execute(command, self._name, timeout_ms)
+            reply: bytes | list[Any] = self._calls.run(command, self._name, timeout_ms)
         except OutcomeUnknown as error:
             error.repeat = partial(self._write, command, codec)
             raise
@@ -214,180 +172,23 @@ class Bucket:
             raise not_met(command.verb, reply, codec)
         return reply.decode("ascii", "replace")
 
-    def update(
-        self,
-        key: Key,
-        change: Callable[[Any], Any],
-        merge: Callable[[Any, Any], Any] | None = None,
-        ttl: Seconds | None = None,
-        timeout_ms: float | None = None,
-        *,
-        attempts: int = commands.UPDATE_ATTEMPTS_DEFAULT,
-    ) -> Any:
-        """Read `key`, apply `change` to its value, write the result back, and return that result.
-
-        `change` receives None if the key is absent. Siblings are first combined with `merge(a, b)`, and raise
-        `SiblingsError` if there is no `merge`. `ttl` works as in `put`: the old value's expiry is not kept. After
-        `OutcomeUnknown`, call its `retry()`, because another `update` might apply the change twice.
-
-        In a `conflicts=none` bucket, the update is atomic. If another client writes first, `change` is called again
-        with the new value, so it should have no side effects. If that goes on for `timeout_ms` (by default a minute),
-        `ConditionNotMet` is raised, and nothing is written.
-
-        In other buckets, concurrent updates become siblings, which the next update merges. With last-write-wins, one of
-        them is lost. If too few replicas can be reached to read the key, an update with `merge` in a `siblings` bucket
-        starts from None when the read has timed out, and writes a sibling.
-
-        The retries within `timeout_ms` count as three `attempts`. If the update was certainly not done by then, each
-        further attempt reads again, and has its own `timeout_ms`.
-        """
-        for _ in range(commands.update_restarts(attempts)):
-            try:
-                return self._update(key, change, merge, ttl, timeout_ms)
-            except Unavailable as error:
-                if isinstance(error, Overloaded):
-                    sleep(error.retry_after_ms / 1000)
-        return self._update(key, change, merge, ttl, timeout_ms)
-
-    def _update(
-        self,
-        key: Key,
-        change: Callable[[Any], Any],
-        merge: Callable[[Any, Any], Any] | None,
-        ttl: Seconds | None,
-        timeout_ms: float | None,
-    ) -> Any:
-        total_ms = self._calls.timeout_ms if timeout_ms is None else timeout_ms
-        time = UpdateTime(monotonic() * 1000, commands.check_timeout(total_ms), timeout_ms is None)
-        with time.on_key(commands.name_of(self._name, key)):
-            while True:
-                command = commands.get_command(self._name, key, None)
-                try:
-                    reply = self._calls.execute(command, self._name, time.left_ms(monotonic() * 1000))
-                    got = got_of_reply(reply, self._codec)
-                except Unavailable as error:
-                    if time.blames_crowd(monotonic() * 1000):
-                        continue
-                    if merge is None or isinstance(error, Overloaded) or not self._keeps_siblings():
-                        raise
-                    got = Got("", [])
-                    time.restart(monotonic() * 1000)
-                time.waited(command.waited_ms)
-                value = commands.changed(change(merged_value(got, merge)))
-                try:
-                    self._replace(key, value, got.context, ttl, time)
-                    return value
-                except ConditionNotMet as error:
-                    pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
-                    if not pause_ms:
-                        raise always_outrun(error) from None
-                    sleep(pause_ms / 1000)
-                except Unavailable:
-                    if not time.blames_crowd(monotonic() * 1000):
-                        raise
-
-    def _keeps_siblings(self) -> bool:
-        """True if a put with an empty context replaces nothing in this bucket, and fallbacks may store it."""
-        try:
-            found = self.properties()
-        except QuorateError:
-            return False
-        return found["conflicts"] == "siblings" and not found["strict"] and "becomes" not in found
-
-    def _replace(self, key: Key, value: Any, context: str, ttl: Seconds | None, time: UpdateTime) -> None:
-        """Write the result of an update. If it times out behind other writes of the key, retry with more time."""
-        timeout_ms = time.left_ms(monotonic() * 1000)
-        try:
-            self.put(key, value, context, ttl=ttl, timeout_ms=timeout_ms)
-        except OutcomeUnknown as error:
-            if not (time.blames_crowd(monotonic() * 1000) or (time.renews and self._has_changed(key, context))):
-                raise
-            error.retry(max(timeout_ms, CONTENDED_REQUEST_MS))
-
-    def _has_changed(self, key: Key, context: str) -> bool:
-        try:
-            return (self.get(key)).context != context
-        except QuorateError:
-            return False
-
-    def expire(self, key: Key, seconds: Seconds | None, timeout_ms: float | None = None) -> None:
-        """Set the TTL of `key`, whatever its type. With 0 or None, the key never expires.
-
-        This does nothing if the key does not exist, so add something to a counter, map or set first.
-        """
-        Lifetime(self._calls, self._name, key).change(seconds, timeout_ms)
-
-    def ttl(self, key: Key, timeout_ms: float | None = None) -> int | None:
-        """Return the seconds until `key` expires: 0 if it never does, and None if it does not exist."""
-        return Lifetime(self._calls, self._name, key).left(timeout_ms)
-
-    def keys(self, prefix: Key = "", limit: int | None = None) -> Iterator[str]:
-        """Iterate over at most `limit` keys that start with `prefix`. Bytes that are not UTF-8 are escaped."""
-        return paged(partial(self.keys_page, prefix), limit)
-
-    def keys_page(self, prefix: Key = "", limit: int = 100, cursor: str = "") -> tuple[list[str], str]:
-        """Return one page of keys, and the cursor of the next page.
-
-        Only an empty cursor marks the last page: deleted keys can make any page short or empty.
-        """
-        command = commands.keys_command(self._name, prefix, commands.page_size(limit), cursor)
-        reply = self._calls.execute(command, self._name, commands.patient_ms(self._calls.timeout_ms))
-        return commands.page_of_reply(reply)
-
-    def range(
-        self, prefix: Key, start: Key = "", stop: Key = "", limit: int | None = None, reverse: bool = False
-    ) -> Iterator[tuple[str, Got]]:
-        """Iterate in order over keys that share a tag, with their values. `prefix` must contain the tag, as in
-        "{alice}".
-
-        `start` and `stop` are what follows the prefix: the range includes `start`, and ends before `stop`. With
-        `reverse`, the last key comes first. It yields at most `limit` keys.
-        """
-        return paged(partial(self.range_page, prefix, start, stop, reverse=reverse), limit)
-
-    def range_page(
-        self,
-        prefix: Key,
-        start: Key = "",
-        stop: Key = "",
-        limit: int = 100,
-        reverse: bool = False,
-        cursor: str = "",
-    ) -> tuple[list[tuple[str, Got]], str]:
-        """Return one page of a `range`, and the cursor of the next page. An empty cursor marks the last page."""
-        size = commands.page_size(limit)
-        command = commands.range_command(self._name, prefix, start, stop, size, reverse, cursor)
-        reply = self._calls.execute(command, self._name, commands.patient_ms(self._calls.timeout_ms))
-        return commands.range_of_reply(reply, self._codec)
-
     def index(self, name: str) -> Index:
-        """Return the secondary index `name`. Call its `create` once, and then `query` it."""
-        return Index(self._calls, self._name, name, self._codec)
-
-    def indexes(self) -> list[dict[str, Any]]:
-        """Return the `Index.status` of each of the bucket's indexes."""
-        return ask_indexes(self._calls, "LIST", self._name)
-
-    def feed(self, on: bool = True) -> None:
-        """Turn the bucket's change feed on or off. Safe to repeat. Returns when `changes` can be called."""
-        set_feed(self._calls, self._name, on)
+        return Index(self._inner.index(name))
 
     def changes(self, cursor: str | None = None, follow: bool = False, partial: bool = False) -> Changes:
-        """Iterate over the keys that have changed since `cursor`, each with its present state, at least once.
-
-        Without a cursor, all keys come first; with "now", none do. The iteration ends when it has caught up, unless it
-        is to `follow` the feed. Continue later from its `cursor` attribute. Raises `CallerError` if that is too old.
-        With `partial`, it goes on while too few replicas answer, and sets its attribute `incomplete`.
-        """
-        return Changes(self._calls, self._name, self._codec, cursor or "", follow, partial)
+        return Changes(self._inner.changes(cursor, follow, partial))
 
     def counter(self, key: Key) -> Counter:
-        """Return the counter under `key`. Concurrent increments all count."""
-        return Counter(self._calls, self._name, key)
+        return Counter(self._inner.counter(key))
 
     def map(self, key: Key, codec: Codec | None = None) -> Map:
-        """Return the map of fields and values under `key`, which Redis calls a hash."""
-        return Map(self._calls, self._name, key, codec or self._codec)
+        return Map(self._inner.map(key, codec))
+
+    def sorted_set(self, key: Key) -> SortedSet:
+        return SortedSet(self._inner.sorted_set(key))
+
+    def lock(self, name: Key, ttl: Seconds = 10, timeout: float | timedelta = 10) -> Lock:
+        return Lock(self._inner.lock(name, ttl, timeout))
 
     @overload
     def set(self, key: Key) -> Set: ...
@@ -396,66 +197,7 @@ class Bucket:
     def set(self, key: None = None, **changes: Any) -> dict[str, Any]: ...
 
     def set(self, key: Key | None = None, **changes: Any) -> Set | dict[str, Any]:
-        """Return the set under `key`. Without a key, `set(ttl=60)` is the former name of `configure(ttl=60)`."""
-        if key is None:
-            return self.configure(**changes)
-        if changes:
-            raise CallerError("set takes a key or properties of the bucket, not both; change properties with configure")
-        return Set(self._calls, self._name, key)
-
-    def sorted_set(self, key: Key) -> SortedSet:
-        """Return the sorted set under `key`, whose members each have a score."""
-        return SortedSet(self._calls, self._name, key)
-
-    def lock(self, name: Key, ttl: Seconds = 10, timeout: float | timedelta = 10) -> Lock:
-        """Return a lock on the key `name`. The bucket must have `conflicts=none`.
-
-        The lock expires after `ttl` seconds. Acquiring it waits up to `timeout` seconds for another holder, or not at
-        all with 0.
-        """
-        return Lock(Bucket(self._calls, self._name, None), Lease(name, ttl, timeout))
-
-    def properties(self) -> dict[str, Any]:
-        """Return the bucket's properties, such as n, r, w, conflicts, ttl and durability."""
-        return _document(self._calls, commands.bucket_command(self._name, {}))
-
-    def configure(self, **changes: Any) -> dict[str, Any]:
-        """Change properties, such as `n=3, r=2, w=2, conflicts="lww", ttl=60`, and return all properties.
-
-        `conflicts` is "siblings", "lww" or "none". A property that is None follows the cluster's defaults again.
-
-        Changing `conflicts` takes longer in a large bucket. The call waits up to ten minutes for it, after which the
-        result has the field "becomes". Raises `Unavailable` if the change is aborted.
-        """
-        found = _document(self._calls, commands.bucket_command(self._name, changes))
-        wanted = found.get("becomes", {}).get("conflicts") if "conflicts" in changes else None
-        for _ in range(_CONVERSION_POLLS_MAX if wanted else 0):
-            sleep(_CONVERSION_POLL_S)
-            found = self.properties()
-            if found["conflicts"] == wanted:
-                # Wait once more, because the other nodes switch a moment after the one that answered.
-                sleep(_CONVERSION_POLL_S)
-                break
-            if "becomes" not in found:
-                raise Unavailable("the change of conflicts was taken back, by an operator or because a member is down")
-        return found
-
-    def __contains__(self, key: Key) -> bool:
-        return self.contains(key)
-
-
-def _concurrently(get: Callable[[Key], Got], keys: Sequence[Key]) -> list[Got]:
-    with ThreadPoolExecutor(_CONCURRENT_GETS) as pool:
-        return list(pool.map(get, keys))
-
-
-def _document(calls: SyncCalls, command: Command) -> dict[str, Any]:
-    timeout_ms = commands.patient_ms(calls.timeout_ms)
-    if command.safety is Safety.ONCE:
-        # Double the limit: an attempt gets half of the call's time, and an unanswered change cannot be sent again.
-        timeout_ms = max(timeout_ms, 2 * commands.CLUSTER_TIMEOUT_MIN_MS)
-    reply = calls.execute(command, b"", timeout_ms)
-    return commands.object_of_reply(command, reply)
+        return self.configure(**changes) if key is None else Set(self._inner.set(key, **changes))
 
 
 def connect(
@@ -466,18 +208,11 @@ def connect(
     user: str | None = None,
     region: str | None = None,
 ) -> Client:
-    """Connect to a cluster through `seeds` ("host:port,host:port"), of which at least one must answer.
-
-    `user` defaults to the user `default`. In a cluster with several regions, `region` chooses the nodes to use, and
-    defaults to the nearest.
-
-    With `ssl=True` or "quorates://host:port", the client uses TLS, and trusts this machine's CAs. For another CA, pass
-    `ssl.create_default_context(cafile="ca.pem")`.
-
-    Raises `CallerError` for malformed seeds or a wrong password, and `Unavailable` if no seed answers in time.
-    """
     addresses, tls = without_scheme(seeds, ssl)
     login = credentials(user, password)
     calls = SyncCalls(commands.seed_addresses(addresses), login, commands.check_timeout(timeout_ms), tls, region)
     calls.start()
     return Client(calls)
+
+
+connect.__doc__ = aio.connect.__doc__

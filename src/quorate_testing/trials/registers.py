@@ -16,7 +16,6 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import slot_of_name
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
-from quorate.client.wire.collection_commands import CounterCommands
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Sibling
@@ -143,12 +142,11 @@ def command_of(request: GetRequest | PutRequest) -> Command:
         return commands.get_command(bucket, key, request.r or None)
     if request.changes:
         (change,) = request.changes
-        if isinstance(change.value, int):
-            command = CounterCommands(bucket, key).increment(change.value).command
-            assert command is not None, "there is something to add"
-            return command
-        assert isinstance(change.value, bytes), "a string is exchanged"
         name = commands.name_of(bucket, key)
+        if isinstance(change.value, int):
+            head = encode(b"INCRBY", name, b"%d" % change.value)
+            return Command("INCRBY", head, int, Safety.ONCE, slot_of_name(name))
+        assert isinstance(change.value, bytes), "a string is exchanged"
         head = encode(b"GETSET", name, change.value)
         return Command("GETSET", head, bytes, Safety.ONCE, slot_of_name(name), also=type(None))
     condition = None

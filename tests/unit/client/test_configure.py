@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Callable
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -17,30 +19,38 @@ from tests.unit.client.examples import ring_of, router_of
 CHANGING = {"conflicts": "siblings", "becomes": {"conflicts": "none"}}
 
 
-def bucket_that_shows(documents: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch) -> synchronous.Bucket:
-    monkeypatch.setattr(synchronous, "_document", lambda calls, command: documents.pop(0))
-    monkeypatch.setattr(synchronous, "sleep", lambda seconds: None)
-    return synchronous.Bucket(cast(Any, None), b"b", None)
+def bucket_with(reply: Callable[[Command, float], bytes]) -> synchronous.Bucket:
+    async def execute(command: Command, bucket: bytes, timeout_ms: float) -> bytes:
+        return reply(command, timeout_ms)
+
+    async def no_pause(seconds: float) -> None:
+        pass
+
+    calls: Any = SimpleNamespace(execute=execute, sleep=no_pause, timeout_ms=REQUEST_TIMEOUT_DEFAULT_MS)
+    return synchronous.Bucket(calls, b"b", None)
 
 
-def test_it_waits_for_a_long_change(monkeypatch: pytest.MonkeyPatch) -> None:
-    bucket = bucket_that_shows([CHANGING, CHANGING, {"conflicts": "none"}], monkeypatch)
+def bucket_that_shows(documents: list[dict[str, Any]]) -> synchronous.Bucket:
+    return bucket_with(lambda *_: json.dumps(documents.pop(0)).encode())
+
+
+def test_it_waits_for_a_long_change() -> None:
+    bucket = bucket_that_shows([CHANGING, CHANGING, {"conflicts": "none"}])
     assert bucket.configure(conflicts="none") == {"conflicts": "none"}
 
 
 def test_its_only_attempt_outlasts_the_wait_of_the_node() -> None:
     router, attempts_ms = router_of(ring_of([1, 2, 3])), []
 
-    def execute(command: Command, bucket: bytes, timeout_ms: float) -> bytes:
+    def execute(command: Command, timeout_ms: float) -> bytes:
         attempts_ms.append(router.attempt_ms(router.everyone()[0], command, timeout_ms, timeout_ms, 0))
         return b'{"conflicts": "none"}'
 
-    calls: Any = SimpleNamespace(execute=execute, timeout_ms=REQUEST_TIMEOUT_DEFAULT_MS)
-    synchronous.Bucket(calls, b"b", None).configure(conflicts="none")
+    bucket_with(execute).configure(conflicts="none")
     assert attempts_ms[0] > PATIENCE_MS + CONVERSION_PATIENCE_MS + CONFIRMATION_MS_MIN
 
 
-def test_it_reports_a_change_that_was_taken_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    bucket = bucket_that_shows([CHANGING, {"conflicts": "siblings"}], monkeypatch)
+def test_it_reports_a_change_that_was_taken_back() -> None:
+    bucket = bucket_that_shows([CHANGING, {"conflicts": "siblings"}])
     with pytest.raises(Unavailable):
         bucket.configure(conflicts="none")

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import ConditionNotMet, LockNotHeld, OutcomeUnknown, Unavailable
-from quorate.client.policy.leases import Lease
+from quorate.client import asynchronous_locks
 from quorate.client.synchronous_locks import Lock
 from quorate.client.values import Got
 from quorate.dynamo.versions.record import Context
@@ -27,10 +27,10 @@ class OneKey:
     def context(self) -> str:
         return encode_context(Context({1: self.time}, self.time, 1))
 
-    def put(self, name: str, value: str, ttl: int, **condition: Any) -> str:
+    async def put(self, name: str, value: str, ttl: int, **condition: Any) -> str:
         return self._write(value, condition)
 
-    def delete(self, name: str, **condition: Any) -> str:
+    async def delete(self, name: str, **condition: Any) -> str:
         return self._write(None, condition)
 
     def _write(self, value: str | None, condition: dict[str, Any]) -> str:
@@ -47,9 +47,16 @@ class OneKey:
         return self.context
 
 
+def lock_in(bucket: OneKey, timeout: float) -> Lock:
+    async def no_pause(seconds: float) -> None:
+        pass
+
+    return Lock(asynchronous_locks.Lock(bucket, no_pause, "job", 10, timeout))
+
+
 def test_a_client_recognises_its_own_writes() -> None:
     bucket = OneKey()
-    lock = Lock(bucket, Lease("job", 10, 5))
+    lock = lock_in(bucket, timeout=5)
     bucket.lose = 1
     with lock:
         assert [list(condition) for condition in bucket.conditions] == [["if_absent"], ["if_absent"], ["if_context"]]
@@ -60,17 +67,17 @@ def test_a_client_recognises_its_own_writes() -> None:
     assert bucket.value is None
     bucket.lose = 1
     with pytest.raises(OutcomeUnknown):
-        Lock(bucket, Lease("job", 10, 0)).acquire()
+        lock_in(bucket, timeout=0).acquire()
     with pytest.raises(LockNotHeld):
-        Lock(bucket, Lease("job", 10, 0)).acquire()
+        lock_in(bucket, timeout=0).acquire()
 
 
 def test_a_lock_that_cannot_be_released_ends_by_itself() -> None:
     class Away(OneKey):
-        def delete(self, name: str, **condition: Any) -> str:
+        async def delete(self, name: str, **condition: Any) -> str:
             raise Unavailable("no majority")
 
-    lock = Lock(Away(), Lease("job", 10, 0))
+    lock = lock_in(Away(), timeout=0)
     with lock:
         with pytest.raises(Unavailable):
             lock.release()
@@ -80,7 +87,9 @@ def test_a_lock_that_cannot_be_released_ends_by_itself() -> None:
 
 def test_a_lock_that_took_longer_than_its_lifetime_is_taken_anew(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = [0.0, 0.0, 11.0]
-    monkeypatch.setattr("quorate.client.policy.leases.monotonic", lambda: now_s.pop(0) if len(now_s) > 1 else now_s[0])
+    monkeypatch.setattr(
+        "quorate.client.asynchronous_locks.monotonic", lambda: now_s.pop(0) if len(now_s) > 1 else now_s[0]
+    )
     bucket = OneKey()
-    assert Lock(bucket, Lease("job", 10, 30)).acquire() == 2
+    assert lock_in(bucket, timeout=30).acquire() == 2
     assert list(bucket.conditions[1]) == ["if_context"]

@@ -3,6 +3,7 @@
 import inspect
 import subprocess
 import sys
+import typing
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -10,20 +11,28 @@ import pytest
 
 import quorate
 import quorate.aio
-from quorate.client import asynchronous, synchronous
+from quorate.client import synchronous
+from quorate.client.blocking import Blocking
 from tests.unit.client_fakes import FakeCluster
 
 Scenario = Callable[[Any, FakeCluster], Awaitable[None]]
 
 
+def methods_of(kind: type) -> set[str]:
+    return {name for name, member in vars(kind).items() if inspect.isfunction(member) and not name.startswith("_")}
+
+
 def test_both_clients_have_the_same_names_and_arguments() -> None:
-    for name in ("Client", "Bucket", "Counter", "Map", "Set", "SortedSet"):
-        one, other = getattr(synchronous, name), getattr(asynchronous, name)
-        public = {method for method in vars(one) if not method.startswith("_")}
-        assert public == {method for method in vars(other) if not method.startswith("_")}
+    assert synchronous.Bucket in Blocking.__subclasses__()
+    for one in Blocking.__subclasses__():
+        (other,) = typing.get_args(one.__orig_bases__[0])
+        assert one.__doc__ and one.__doc__ == other.__doc__
+        public = methods_of(one)
+        assert public == methods_of(other)
         for method in public:
             first, second = inspect.signature(getattr(one, method)), inspect.signature(getattr(other, method))
             assert list(first.parameters.values()) == list(second.parameters.values()), method
+            assert getattr(one, method).__doc__ == getattr(other, method).__doc__
     assert list(inspect.signature(quorate.connect).parameters.values()) == list(
         inspect.signature(quorate.aio.connect).parameters.values()
     )
@@ -36,3 +45,17 @@ def test_importing_the_package_does_not_load_the_client() -> None:
     assert all(getattr(quorate, name) is not None for name in quorate.__all__)
     with pytest.raises(AttributeError):
         _ = quorate.nothing
+
+
+def test_the_synchronous_client_passes_on_the_errors_of_a_callers_function() -> None:
+    def unknown(_: object) -> None:
+        error = quorate.OutcomeUnknown("no answer")
+        error.repeat = lambda timeout_ms: "context"
+        raise error
+
+    with FakeCluster(1) as cluster, quorate.connect(cluster.seeds) as db:
+        with pytest.raises(StopIteration):
+            db.bucket("b").update("k", lambda _: next(iter(())))
+        with pytest.raises(quorate.OutcomeUnknown) as raised:
+            db.bucket("b").update("k", unknown)
+        assert raised.value.retry() == "context"

@@ -1,5 +1,8 @@
 """The retry policy, without any IO: what is retried, where, for how long, and whether the outcome told is true."""
 
+from types import SimpleNamespace
+from typing import Any
+
 import hiredis
 import pytest
 from hypothesis import given
@@ -14,10 +17,11 @@ from quorate.base.limits import (
     RETRY_TOKENS_PER_S,
 )
 from quorate.base.members import Member
+from quorate.client.asynchronous_collections import Counter, Set
+from quorate.client.blocking import finish
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Node, Router
-from quorate.client.wire.collection_commands import CounterCommands, SetCommands
 from quorate.client.wire.commands import bucket_command, get_command, put_command, status_command
 from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Safety
 from quorate.dynamo.ring.ring import Ring
@@ -105,12 +109,17 @@ def test_a_change_without_operation_id_is_not_retried_once_sent() -> None:
 
 
 def test_an_unknown_outcome_names_the_next_step() -> None:
-    for change, words in (
-        (SetCommands(b"b", "k").add(("x",)), r"retry\(\) of this error repeats it"),
-        (CounterCommands(b"b", "k").increment(1), "look before you repeat it"),
-    ):
-        assert change.command is not None
-        _, operation = start(change.command)
+    sent: list[Command] = []
+
+    async def execute(command: Command, *_: object) -> int:
+        sent.append(command)
+        return 1
+
+    calls: Any = SimpleNamespace(execute=execute)
+    finish(Set(calls, b"b", "k").add("x"))
+    finish(Counter(calls, b"b", "k").increment(1))
+    for command, words in zip(sent, (r"retry\(\) of this error repeats it", "look before you repeat it"), strict=True):
+        _, operation = start(command)
         node, attempt_ms = asked(operation)
         with pytest.raises(OutcomeUnknown, match=words):
             operation.failed(node, failure(FailureKind.LOST), attempt_ms, 1.0)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import REGISTERS, registers_of
 from quorate.base.steps import finished
-from quorate.client.wire.collection_commands import MapCommands
+from quorate.client.asynchronous_collections import _loaded, _stored
 from quorate.data.typed.typed_values import MEDIA_TYPES, as_typed_put, siblings_of
 from quorate.dynamo.quorum.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
@@ -117,18 +117,16 @@ json_values = st.recursive(
 @examples(30)
 @given(json_values | st.sampled_from(["3", "-", "007", "null", "NaN", "-Infinity", '"', " 1", "[", "1e5", "1" * 5_000]))
 def test_values_of_a_map_come_back_as_they_were(value: Any) -> None:
-    commands = MapCommands(b"b", "k")
-    data = commands._data(value)
-    assert commands._value(data) == value
-    assert type(commands._value(data)) is type(value)
+    data = _stored(None, value)
+    assert _loaded(None, data) == value
+    assert type(_loaded(None, data)) is type(value)
 
 
 def test_a_map_stores_text_and_numbers_as_redis_clients_expect_them() -> None:
-    commands = MapCommands(b"b", "k")
-    assert [commands._data(value) for value in ("red", 3, 0.5, {"a": 1})] == [b"red", b"3", b"0.5", b'{"a":1}']
-    assert commands._data("3") == b'"3"'
+    assert [_stored(None, value) for value in ("red", 3, 0.5, {"a": 1})] == [b"red", b"3", b"0.5", b'{"a":1}']
+    assert _stored(None, "3") == b'"3"'
     with pytest.raises(CallerError, match="pass a codec"):
-        commands._data(b"red")
+        _stored(None, b"red")
 
 
 def test_the_json_of_a_hash_is_for_people() -> None:

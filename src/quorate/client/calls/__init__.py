@@ -2,3 +2,31 @@
 
 Read `synchronous` first.
 """
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, Protocol, TypeVar
+
+from quorate.client.wire.protocol import Command, Reply
+
+T = TypeVar("T")
+
+
+class Calls(Protocol):
+    """Everything that the public classes wait for. `AsyncCalls` suspends its caller, and `SyncCalls` blocks."""
+
+    timeout_ms: float
+
+    def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
+        """Run `command` on the best node, with retries, and return its reply.
+
+        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`.
+        """
+
+    async def sleep(self, seconds: float) -> None: ...
+
+    async def map(self, call: Callable[[Any], Coroutine[Any, Any, T]], items: Sequence[Any]) -> list[T]:
+        """Return the results of `call` for all `items`, of which a bounded number run concurrently."""
+
+    async def close(self) -> None: ...

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from ssl import SSLContext
 from time import monotonic
-from typing import NoReturn
+from typing import Any, Final, NoReturn
 
 from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import (
@@ -34,6 +34,8 @@ from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety, told_late
+
+_CONCURRENT_CALLS: Final = 256
 
 
 class Session:
@@ -336,7 +338,7 @@ class Session:
 
 
 class AsyncCalls:
-    """Runs commands on a cluster, from any number of event loops."""
+    """Implements `Calls` for any number of event loops."""
 
     def __init__(
         self,
@@ -388,15 +390,20 @@ class AsyncCalls:
             await asyncio.wait([ending])
 
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
-        """Run `command` on the best node, with retries, and return its reply.
-
-        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`.
-        """
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session
         if session.traffic.loop is not asyncio.get_running_loop() or session.traffic.inherited:
             session = self._session_here()
         return session.execute(command, bucket, total_ms)
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def map(self, call: Callable[[Any], Coroutine[Any, Any, Any]], items: Sequence[Any]) -> list[Any]:
+        results: list[Any] = []
+        for start in range(0, len(items), _CONCURRENT_CALLS):
+            results += await asyncio.gather(*[call(item) for item in items[start : start + _CONCURRENT_CALLS]])
+        return results
 
     def _session_here(self) -> Session:
         """Return the session of the running event loop. On first use in a loop, create one with the known ring."""

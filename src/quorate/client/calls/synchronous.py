@@ -12,16 +12,18 @@ from __future__ import annotations
 
 import contextlib
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from os import getpid
 from queue import Empty, SimpleQueue
 from threading import Thread
 from time import sleep
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, TLS_PATIENCE_MS
+from quorate.client.blocking import finish
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
 from quorate.client.policy.housekeeping import Timetable, learn_ring
@@ -33,6 +35,8 @@ from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, R
 
 if TYPE_CHECKING:
     from ssl import SSLContext
+
+_CONCURRENT_CALLS = 8
 
 
 class Session:
@@ -185,7 +189,7 @@ class Session:
 
 
 class SyncCalls:
-    """Runs commands on a cluster. Safe for threads and for processes that fork."""
+    """Implements `Calls` without ever suspending. Safe for threads and for processes that fork."""
 
     def __init__(
         self,
@@ -214,15 +218,22 @@ class SyncCalls:
             raise
         session.wake_housekeeping()
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Close everything. Calls that are under way on other threads end in their own time."""
         self._own_session().close()
 
-    def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
-        """Run `command` on the best node, with retries, and return its reply.
+    async def sleep(self, seconds: float) -> None:
+        sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 
-        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`.
-        """
+    async def map(self, call: Callable[[Any], Coroutine[Any, Any, Any]], items: Sequence[Any]) -> list[Any]:
+        with ThreadPoolExecutor(_CONCURRENT_CALLS) as pool:
+            return list(pool.map(lambda item: finish(call(item)), items))
+
+    async def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
+        return self.run(command, bucket, timeout_ms)
+
+    def run(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
+        """The work of `execute`, as a plain function."""
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session
         if session.process != getpid():

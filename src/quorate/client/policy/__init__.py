@@ -1,1 +1,1 @@
-"""Decisions that both clients share: which node, when to retry, how to hold a lock. No IO. Read `routing` first."""
+"""Decisions that both clients share: which node to ask, and when to retry. No IO. Read `routing` first."""

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from quorate.base.errors import CallerError
-
-if TYPE_CHECKING:
-    pass  # `ssl` is slow to import, and few programs need it.
 
 
 class UserPassword(str):

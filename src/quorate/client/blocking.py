@@ -1,0 +1,89 @@
+"""Turns the classes of the asynchronous client into those of the synchronous one, without an event loop.
+
+Their coroutines await nothing but `Calls`. With `SyncCalls`, which blocks instead of suspending, a coroutine therefore
+runs to its end in one step, on the caller's thread.
+
+Rejected: running the asynchronous client on a hidden event loop. Each call would pay for a switch of threads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from functools import partial, wraps
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, get_args
+
+from quorate.base.errors import OutcomeUnknown
+
+Inner = TypeVar("Inner")
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Blocking(Generic[Inner]):
+    """The base class of a synchronous class, which wraps an object of the asynchronous client."""
+
+    __slots__ = ("_inner",)
+
+    def __init_subclass__(cls) -> None:
+        """Copy the docstrings of the wrapped class and its methods."""
+        (wrapped,) = get_args(vars(cls)["__orig_bases__"][0])
+        cls.__doc__ = wrapped.__doc__
+        for name, member in vars(cls).items():
+            if not name.startswith("_") and hasattr(wrapped, name):
+                member.__doc__ = getattr(wrapped, name).__doc__
+
+    def __init__(self, inner: Inner) -> None:
+        self._inner = inner
+
+
+def blocking(
+    method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Blocking[Inner], P], T]:
+    """Return the synchronous form of `method`, with the same parameters and docstring."""
+
+    @wraps(method)
+    def call(self: Blocking[Inner], /, *arguments: P.args, **options: P.kwargs) -> T:
+        return finish(method(self._inner, *arguments, **options))
+
+    return call
+
+
+def iterating(
+    method: Callable[Concatenate[Inner, P], AsyncIterator[T]],
+) -> Callable[Concatenate[Blocking[Inner], P], Iterator[T]]:
+    """Like `blocking`, for a method that returns an asynchronous iterator."""
+
+    @wraps(method)
+    def call(self: Blocking[Inner], /, *arguments: P.args, **options: P.kwargs) -> Iterator[T]:
+        items: Any = method(self._inner, *arguments, **options)
+        while True:
+            try:
+                item = finish(anext(items))
+            except StopAsyncIteration:
+                return
+            yield item
+
+    return call
+
+
+def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends, and return its result."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return cast(T, end.value)
+    except OutcomeUnknown as error:
+        if error.repeat is not None:
+            error.repeat = partial(_repeat, error.repeat)
+        raise
+    except RuntimeError as error:
+        if str(error) == "coroutine raised StopIteration":  # Python has wrapped the error of the caller's function.
+            raise cast(StopIteration, error.__cause__) from None
+        raise
+    raise AssertionError("the coroutine has awaited something other than `Calls`")
+
+
+def _repeat(repeat: Callable[[float | None], Any], timeout_ms: float | None) -> Any:
+    # `repeat` blocks already if its error came from a call that the function of an update or transaction has made.
+    result = repeat(timeout_ms)
+    return finish(result) if isinstance(result, Coroutine) else result
