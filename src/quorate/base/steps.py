@@ -39,7 +39,7 @@ class _Run:
 
     __slots__ = ("_coroutine", "_done", "_running", "_value", "_waiting")
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Any], done: Callable[[Any], None]) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], done: Callable[[Any], object]) -> None:
         self._coroutine = coroutine
         self._done = done
         self._value: Any = None
@@ -69,7 +69,7 @@ class _Run:
             self._running = False
 
 
-def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], None]) -> None:
+def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], object] = lambda result: None) -> None:
     """Start `coroutine`, and call `done(result)` when it ends. The coroutine must handle all expected failures itself:
     an exception would surface in whichever callback last resumed it."""
     _Run(coroutine, done).go_on()

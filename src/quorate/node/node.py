@@ -351,7 +351,7 @@ class Node:
         return self.view.metadata.level
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
-        run(confirm_ring(self.ports, self.view, self.peers, self.rings), reply)
+        run(confirm_ring(self.coordinator), reply)
 
     def when_serving(self, callback: Callable[[], None]) -> None:
         """Call `callback` when this node starts serving, or immediately if it already does."""
@@ -445,7 +445,7 @@ class Node:
             self.coordinator,
             self.anti_entropy.report,
             self.sweep.report,
-            ring_service.progress.report,
+            ring_service.plan_bootstrap.report,
             ring_service.out_of_touch,
             self.readiness.lacking,
         )

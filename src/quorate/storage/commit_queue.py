@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from quorate.base.errors import StorageError
 from quorate.base.ports import Engine, Scheduler, Space, WriteOperation
+from quorate.base.steps import Wait
 
 Waiter = tuple[Callable[[Any, bool], None], Any]
 """A callback and its argument. It is called exactly once, as `callback(argument, durable)`."""
@@ -133,6 +134,10 @@ class CommitQueue:
         """Call `callback(argument, durable)` when all writes queued so far are written, and on disk if `synced`."""
         (self._synced_waiters if synced else self._waiters).append((callback, argument))
         self._schedule()
+
+    def committed(self, synced: bool) -> Wait[bool]:
+        """Like `wait`, for a coroutine. The result is False if the disk has failed."""
+        return Wait(lambda resume: self.wait(synced, lambda _, durable: resume(durable), None))
 
     def _schedule(self) -> None:
         if not self._scheduled:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any
+
+from msgspec.structs import replace
 
 from quorate.base.node_ports import Ports
 from quorate.base.steps import Wait as Wait  # noqa: PLC0414
@@ -12,6 +14,15 @@ from quorate.base.steps import run as run  # noqa: PLC0414
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.peers import Peers
 from quorate.net.messages import PeerMessage
+from quorate.net.waits import together
+
+Answerer = Callable[[Any], Coroutine[Any, Any, PeerMessage]]
+"""A coroutine function that returns the reply to a question."""
+
+
+def numbered(question: PeerMessage, number: int) -> PeerMessage:
+    """Return a prepared `question` with the request id `number`."""
+    return replace(question, id=number)
 
 
 def answer(peers: Peers, member: int, question: Callable[[int], PeerMessage], timeout_ms: float) -> Wait[Any]:
@@ -28,6 +39,24 @@ def answers(
 ) -> Wait[Answers]:
     """Send `question(id)` to all `members`, and wait for the replies that arrive in time."""
     return Wait(lambda resume: ask(peers, members, question, timeout_ms, resume))
+
+
+async def answers_with_own(
+    peers: Peers, members: Sequence[int], question: Callable[[int], PeerMessage], timeout_ms: float, answerer: Answerer
+) -> Answers:
+    """Like `answers`, and this node answers too while it waits."""
+    waits: list[Wait[Any]] = [Wait(partial(run, answerer(question(0)))), answers(peers, members, question, timeout_ms)]
+    own, others = await together(waits)
+    return {peers.own_number: own, **others}
+
+
+def serve(peers: Peers, kind: type[PeerMessage], answerer: Answerer) -> None:
+    """Answer the questions of this `kind` with `answerer`, and accept the replies to this node's own questions."""
+
+    def on_question(member: int, question: PeerMessage, age_ms: float) -> None:
+        run(answerer(question), partial(peers.send, member))
+
+    peers.dispatch.register({kind: on_question, **dict.fromkeys(kind.replies, peers.dispatch.on_reply)})
 
 
 def answers_until(

@@ -15,8 +15,6 @@ Answers = dict[int, Any]
 class GatherOperation:
     """One question to several members. Calls `done` once, when all have answered or disconnected, or on timeout."""
 
-    __slots__ = ("_peers", "answers", "awaited", "done", "id", "reply_kinds")
-
     def __init__(self, peers: Peers, timeout_ms: float, done: Callable[[Answers], None]) -> None:
         self._peers = peers
         self.done = done

@@ -179,8 +179,6 @@ _decode_state: Final = msgspec.msgpack.Decoder(MemberState).decode
 
 
 class _Entry:
-    __slots__ = ("encoded", "hash", "state", "version")
-
     def __init__(self, encoded: bytes, state: MemberState) -> None:
         self.encoded = encoded
         self.state = state

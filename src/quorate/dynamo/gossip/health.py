@@ -28,8 +28,6 @@ class _ProbeOperation:
     only reads would never find out that such a peer has failed or recovered.
     """
 
-    __slots__ = ("_member", "_peers", "_ports", "_requests", "_sent_ms", "id")
-
     reply_kinds: ClassVar[tuple[type, ...]] = (ProbeReply,)
 
     def __init__(self, ports: Ports, peers: Peers, member: int) -> None:

@@ -25,8 +25,6 @@ log = logging.getLogger(__name__)
 class Backlog:
     """The number and size of the hints for one replica."""
 
-    __slots__ = ("hints", "since_ms", "size_bytes")
-
     def __init__(self, now_ms: float) -> None:
         self.hints = 0
         self.size_bytes = 0

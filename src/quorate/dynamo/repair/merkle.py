@@ -37,8 +37,6 @@ def leaves_per_partition(partitions: int) -> int:
 class HashTree:
     """A standalone tree of one partition and scheme. `leaf_of` assigns keys to its leaves."""
 
-    __slots__ = ("leaves", "root")
-
     def __init__(self, leaf_count: int) -> None:
         assert leaf_count & (leaf_count - 1) == 0, "a power of two"
         self.leaves = _zeros(leaf_count)

@@ -18,8 +18,6 @@ Entry = tuple[bytes, int]
 class Comparison:
     """Compares the responder's records, one at a time, with the asker's list."""
 
-    __slots__ = ("_theirs",)
-
     def __init__(self, theirs: Sequence[Entry]) -> None:
         self._theirs = dict(theirs)
 

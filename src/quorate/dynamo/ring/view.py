@@ -22,27 +22,6 @@ from quorate.dynamo.ring.transition import StagedRing
 class Placement:
     """The preference list of one partition, and this node's role in it. Members are named by their numbers."""
 
-    __slots__ = (
-        "all_replicas",
-        "coordinates",
-        "copies",
-        "fallbacks",
-        "far",
-        "first_sides",
-        "hands_over",
-        "healthy_plan",
-        "may_act_as_fallback",
-        "neighbours",
-        "other_read_replicas",
-        "other_write_replicas",
-        "partners",
-        "read_replicas",
-        "sides",
-        "spans_regions",
-        "stores",
-        "write_replicas",
-    )
-
     def __init__(
         self, self_number: int, read_replicas: Replicas, write_replicas: Replicas, fallbacks: Replicas
     ) -> None:
@@ -89,27 +68,6 @@ class Placement:
 
 class BucketView:
     """A bucket's properties and placements, in the form that requests use."""
-
-    __slots__ = (
-        "converting",
-        "every_region",
-        "flags",
-        "last_write_wins",
-        "n",
-        "n_max",
-        "placements",
-        "properties",
-        "r",
-        "read_only",
-        "scheme",
-        "serialised",
-        "shows_one",
-        "strict",
-        "synced",
-        "ttl_ms",
-        "w",
-        "w_of_sides",
-    )
 
     def __init__(self, properties: BucketProperties, quorum: Quorum, read: Quorum, placements: list[Placement]) -> None:
         """`quorum` holds the bucket's N, R and W. Reads use `read` instead, which differs only during a ring change."""

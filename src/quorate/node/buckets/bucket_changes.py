@@ -16,7 +16,7 @@ writes only to `conflicts=none` buckets.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -24,19 +24,17 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import check_bucket_name
-from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
-from quorate.net.waits import Wait, pause, run
+from quorate.net.waits import Wait, pause
 from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.buckets.bucket_survey import Survey, survey
 from quorate.node.buckets.table_names import is_for_tables
+from quorate.node.component import Component, Reply, run_command
 from quorate.node.context import NodeContext
 from quorate.node.listing.scanner import Scanner
-from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.paxos.confirmation import known_everywhere, members_behind
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority, removal_of
 from quorate.node.membership.plans.succession import (
@@ -48,7 +46,6 @@ from quorate.node.membership.plans.succession import (
     with_changes,
 )
 from quorate.node.membership.regions import nodes_of_largest, regions_of
-from quorate.node.membership.view import NodeView
 from quorate.node.store import Admin
 from quorate.node.transactions.partial_transactions import moves_any
 from quorate.node.transactions.trace_survey import TraceSurvey
@@ -67,22 +64,17 @@ ABANDONED_MS: Final = 10_000
 """A member cancels a switch of `conflicts` that is still unfinished after this long, plus a random delay of up to the
 same length."""
 ASK_INTERVAL_MS: Final = 20.0
-ASK_TIMEOUT_MS: Final = 200.0
-ASKED_MAX: Final = 10
+SURVEY_INTERVAL_MS: Final = 200.0
 CHANGES_SHOWN_MAX: Final = 64
 
 
-class BucketChanges:
+class BucketChanges(Component):
     """Handles the requests to this node that change a bucket's properties."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions, scanner: Scanner, traces: TraceSurvey) -> None:
+        super().__init__(node)
         self._traces = traces
         self._scanner = scanner
-        self._storage = node.storage
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
         self._decisions = decisions
         self._watches_switches = False
 
@@ -101,27 +93,22 @@ class BucketChanges:
         self._watches_switches = False
         self.on_ring()
 
-    def set(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
+    def set(self, bucket: bytes, changes: Mapping[str, str], reply: Reply) -> None:
         """Change properties of a bucket, as described for `node.store.Store.set_bucket`."""
-        if not self._view.serves:
-            reply(Failure("unavailable", self._rings.why_not_serving))
-            return
-        run(self._set(bucket, changes), reply)
+        run_command(self._set(bucket, changes), reply)
 
     async def _set(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
         way_ms = self._peers.patience_ms(self._view.other_numbers)
         ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS + ROUND_TRIPS * way_ms
         if "conflicts" in changes:
             ends_ms += CONVERSION_PATIENCE_MS
-        try:
-            if bucket != DEFAULTS:
-                check_bucket_name(bucket)
-            # Refuse an invalid change first, even if no majority is reachable.
-            before, table = self._view.metadata.buckets, _table(self._view.metadata, bucket, changes)
-        except CallerError as error:
-            return Failure("caller", str(error))
-        stuck = await no_majority(self._ports, self._peers, self._rings) or await self._withheld(before, table)
-        if stuck is not None:
+        if bucket != DEFAULTS:
+            check_bucket_name(bucket)
+        # Refuse an invalid change first, even if no majority is reachable.
+        before, table = self._view.metadata.buckets, _table(self._view.metadata, bucket, changes)
+        if stuck := await no_majority(self._node) or await self._withheld(before, table):
             return stuck
         while True:
             version = self._view.version
@@ -156,19 +143,13 @@ class BucketChanges:
         self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float
     ) -> Failure | None:
         changed = partial(_following, bucket, changes, found)
-        refusal = self._conflict(changed)
+        refusal = self._decisions.refusal(changed)
         if refusal is None:
             return await self._decisions.decided(changed)
-        if self._may_switch(bucket, changes, found, ends_ms):
+        is_empty, in_time = found is not None and found.empty, self._ports.clock.monotonic_ms() < ends_ms
+        if is_empty and in_time and self._decisions.refusal(partial(_without_plan, bucket, changes)) is None:
             return await self._switch(bucket, changes, refusal)
         return refusal
-
-    def _may_switch(self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float) -> bool:
-        """True if `conflicts` can change in two ring versions instead of a plan, because the bucket is empty."""
-        if found is None or not found.empty:
-            return False
-        in_time = self._ports.clock.monotonic_ms() < ends_ms
-        return in_time and self._conflict(partial(_without_plan, bucket, changes)) is None
 
     async def _switch(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
         """Change `conflicts` without a plan: first make the bucket's writes need a majority, then change the mode.
@@ -190,7 +171,7 @@ class BucketChanges:
     ) -> Admin | Failure:
         """Wait until the other members know of a decided change, and build the reply."""
         if not converts or not self._view.bucket(bucket).serialised:
-            await known_everywhere(self._ports, self._view, self._peers, self._view.version)
+            await known_everywhere(self._node, self._view.version)
         elif lagging := await self._lagging(bucket, ends_ms):
             text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
             return Failure("unknown", f"{text}. Run no MULTI there until `quorate status` shows no problem", lagging)
@@ -204,38 +185,31 @@ class BucketChanges:
 
         A member that does not know of `conflicts=none` would run a MULTI without isolation.
         """
-        version, clock, members = self._view.version, self._ports.clock, list(self._view.other_numbers)
-        if is_for_tables(bucket):
-            members = [member for member in members if self._peers.usable(member)]
-        ends_ms = max(ends_ms, clock.monotonic_ms() + CONFIRMATION_MS_MIN)
-        while True:
-            found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
-            members = [member for member in members if member not in found or found[member].confirmed[1] < version]
-            if not members or clock.monotonic_ms() >= ends_ms:
-                return self._peers.names(members)
-            await pause(self._ports, ASK_INTERVAL_MS)
+        members = [
+            member for member in self._view.other_numbers if self._peers.usable(member) or not is_for_tables(bucket)
+        ]
+        ends_ms = max(ends_ms, self._ports.clock.monotonic_ms() + CONFIRMATION_MS_MIN)
+        return self._peers.names(await members_behind(self._node, members, self._view.version, ends_ms))
 
-    def _converting_to(self, bucket: bytes, changes: Mapping[str, str]) -> BucketTable | None:
-        """The bucket table after `changes`, or None unless they are valid and change `conflicts`."""
-        present = self._view.metadata
+    def _is_conversion(self, bucket: bytes, changes: Mapping[str, str]) -> bool:
+        """True if `changes` are valid, and change `conflicts`."""
         try:
-            table = _table(present, bucket, changes)
+            return _converts(self._view.metadata, _table(self._view.metadata, bucket, changes), bucket)
         except CallerError:
-            return None
-        return table if _converts(present, table, bucket) else None
+            return False
 
     async def _survey(self, bucket: bytes, changes: Mapping[str, str]) -> Survey | None:
         """Ask the members whether the bucket is empty. None if `changes` leave `conflicts` as it is."""
-        if self._converting_to(bucket, changes) is None:
+        if not self._is_conversion(bucket, changes):
             return None
         ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
         while True:
             version = self._view.version
-            found = await survey(self._ports, self._view, self._peers, self._scanner, self._storage, bucket)
-            suffices = found.empty is not None or _may_plan(self._view.metadata)
+            found = await survey(self._node, self._scanner, bucket)
+            suffices = found.empty is not None or self._view.metadata.ring.transition is None
             if (suffices and not self._needed(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return found
-            await pause(self._ports, ASK_TIMEOUT_MS if self._view.version == version else ASK_INTERVAL_MS)
+            await pause(self._ports, SURVEY_INTERVAL_MS if self._view.version == version else ASK_INTERVAL_MS)
 
     def _needed(self, bucket: bytes, found: Survey) -> list[int]:
         """The unreachable members that block a change of `conflicts`. None do if the bucket is empty and is becoming a
@@ -245,21 +219,12 @@ class BucketChanges:
 
     def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
         """The failure to report if absent members prevent a change of `conflicts`."""
-        if self._converting_to(bucket, changes) is None or not self._needed(bucket, found):
+        if not self._is_conversion(bucket, changes) or not self._needed(bucket, found):
             return None
         # Refuse even if the bucket looks empty: the absent member may hold a w=1 write or an undecided Paxos proposal.
         names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
         text = f"nothing was changed. Changing conflicts needs every member, and {', '.join(names)} did not answer"
         return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {way_out}", names)
-
-    def _conflict(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Failure | None:
-        """Try `change` on this node's metadata without applying it. Returns the failure, or None if the change is
-        valid."""
-        try:
-            change(self._view.metadata)
-        except CallerError as error:
-            return Failure("caller", str(error))
-        return None
 
     def document(self, bucket: bytes) -> dict[str, Any]:
         """The reply that shows a bucket's properties, and those that a running plan will give it."""
@@ -268,30 +233,7 @@ class BucketChanges:
         return {"bucket": bucket.decode(errors="replace"), **view.bucket(bucket).properties.becoming(after)}
 
     def _newer(self, version: int, ends_ms: float) -> Wait[bool]:
-        """Wait until this node has a ring newer than `version`. False if that has not happened by `ends_ms`."""
-
-        def start(resume: Callable[[bool], None]) -> None:
-            waits = True
-
-            def end(newer: bool) -> None:
-                nonlocal waits
-                if waits:
-                    waits = False
-                    resume(newer)
-
-            self._rings.when_newer(version, lambda: end(True))
-            self._ports.scheduler.call_later(max(0.0, ends_ms - self._ports.clock.monotonic_ms()), lambda: end(False))
-
-        return Wait(start)
-
-
-async def known_everywhere(ports: Ports, view: NodeView, peers: Peers, version: int) -> None:
-    """Wait briefly until all reachable members use ring `version`, so that a client finds its change on any of them."""
-    for _ in range(ASKED_MAX):
-        found = await answers(peers, view.other_numbers, StandingAsk, ASK_TIMEOUT_MS)
-        if all(answer.confirmed[1] >= version for answer in found.values()):
-            return
-        await pause(ports, ASK_INTERVAL_MS)
+        return self._rings.newer(version, ends_ms - self._ports.clock.monotonic_ms())
 
 
 def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
@@ -338,7 +280,7 @@ def _following(
     if found is None:
         raise CallerError("conflicts was changed at the same time; repeat the command")
     # Prefer a plan even if the bucket was found empty, because a write may have arrived since that check.
-    if found.empty and (found.absent or not _may_plan(present)):
+    if found.empty and (found.absent or present.ring.transition is not None):
         merges = not (present.buckets.properties(bucket).serialised or table.properties(bucket).serialised)
         if merges or _is_new_table(present, bucket):
             return with_buckets(present, table)
@@ -355,10 +297,6 @@ def _without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMet
 def _switched(bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata) -> ClusterMetadata:
     """The metadata that applies `changes` and ends the switch which ring version `since` began."""
     return switch_ended(present, bucket, since, _without_plan(bucket, changes, present).buckets)
-
-
-def _may_plan(present: ClusterMetadata) -> bool:
-    return present.ring.transition is None
 
 
 def _is_new_table(present: ClusterMetadata, bucket: bytes) -> bool:

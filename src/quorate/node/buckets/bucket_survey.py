@@ -5,22 +5,16 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, NamedTuple
 
-import msgspec
-from msgspec.structs import replace
-
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.gossip.answers import answers, numbered
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.net.messages import Status
 from quorate.net.waits import pause, together
+from quorate.node.context import NodeContext
 from quorate.node.listing.messages import SCAN_PARTITIONS_MAX, Scan, ScannedPartition, ScanPosition
 from quorate.node.listing.scanner import Scanner
-from quorate.node.membership.view import NodeView
-from quorate.node.reports.messages import StatusRequest
-from quorate.node.storage import NodeStorage
+from quorate.node.reports.inspection import status_reports
 
 TIMEOUT_MS: Final = 1_000
 
@@ -33,12 +27,10 @@ class Survey(NamedTuple):
     for now: hints are being delivered, a replica is bootstrapping, or the ring has just changed."""
 
 
-async def survey(
-    ports: Ports, view: NodeView, peers: Peers, scanner: Scanner, storage: NodeStorage, bucket: bytes
-) -> Survey:
+async def survey(node: NodeContext, scanner: Scanner, bucket: bytes) -> Survey:
     """Ask all reachable members whether `bucket` is empty. `DEFAULTS` asks about all buckets."""
-    asked = [member for member in view.other_numbers if peers.usable(member)]
-    reports = await answers(peers, asked, lambda id: StatusRequest(id, TIMEOUT_MS), TIMEOUT_MS)
+    view, peers, storage = node.view, node.peers, node.storage
+    reports = await status_reports(peers, list(filter(peers.usable, view.other_numbers)), TIMEOUT_MS)
     absent = [member for member in view.other_numbers if member not in reports]
     table = view.bucket_epochs
     changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
@@ -48,8 +40,7 @@ async def survey(
         return Survey(absent, False)
     # Check hints before records. A hint that is delivered between the two checks is then seen at least once.
     awaiting = peers.names(list(storage.hints.by_replica))
-    for reply in reports.values():
-        awaiting += msgspec.json.decode(reply.report)["hints"]["homes"]
+    awaiting += [name for report in reports.values() for name in report["hints"]["homes"]]
     if not set(awaiting) <= set(peers.names(absent)):
         return Survey(absent, None)
     listed, partitions = ALL_BUCKETS if bucket == DEFAULTS else table.live(bucket), view.ring.partitions
@@ -63,10 +54,10 @@ async def survey(
         for scan in scans:
             if not _lists_nothing(scan, scanner.scan(scan)):
                 return Survey(absent, False)
-            await pause(ports, 0)
+            await pause(node.ports, 0)
     except StorageError:
         return Survey(absent, None)
-    found = await together(answers(peers, list(reports), partial(_numbered, scan), TIMEOUT_MS) for scan in scans)
+    found = await together(answers(peers, list(reports), partial(numbered, scan), TIMEOUT_MS) for scan in scans)
     answered = [
         _lists_nothing(scan, reply.partitions)
         for scan, replies in zip(scans, found, strict=True)
@@ -76,10 +67,6 @@ async def survey(
     if all(answered) and len(answered) < len(scans) * len(reports):
         return Survey(absent, None)
     return Survey(absent, all(answered))
-
-
-def _numbered(scan: Scan, number: int) -> Scan:
-    return replace(scan, id=number)
 
 
 def _lists_nothing(scan: Scan, found: list[ScannedPartition]) -> bool:

@@ -29,6 +29,7 @@ from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.revived_elements import without_revived
+from quorate.node.component import Component
 from quorate.node.consensus.registers import pending_in
 from quorate.node.context import NodeContext
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
@@ -51,18 +52,13 @@ class _PlanEnded(Exception):
     """Ends a walk, because its conversion is over or the node has stopped."""
 
 
-class Conversion:
+class Conversion(Component):
     """Runs this node's walk for each conversion that the ring begins."""
 
     def __init__(self, node: NodeContext, plan_bootstrap: PlanBootstrap) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
+        super().__init__(node)
         self._background = node.load.background
         self._streamer = RangeStreamer(node.parts)
-        self._rings = node.rings
-        self._storage = node.storage
-        self._bootstrap = node.bootstrap
         self._plan_bootstrap = plan_bootstrap
         self._rank: RingRank | None = None
         """Identifies the running conversion by the ring that began it. A walk stops when this value changes."""
@@ -81,7 +77,7 @@ class Conversion:
         rank = (self._rings.chain.confirmed.forced, transition.began)
         if rank not in (self._rank, self._plan_bootstrap.bootstrapped):
             self._rank = rank
-            run(self._walk(bucket, rank), lambda _: None)
+            run(self._walk(bucket, rank))
 
     def stop(self) -> None:
         """End the walk, because the store is about to be closed."""

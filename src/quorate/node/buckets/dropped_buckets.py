@@ -26,6 +26,7 @@ from quorate.net.waits import pause, run, survive
 from quorate.node.buckets.late_writes import LateWrites
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.buckets.messages import DroppedAsk, DroppedReply
+from quorate.node.component import Component
 from quorate.node.consensus.registers import pending_in
 from quorate.node.context import NodeContext
 from quorate.node.repair.streamer import Copy, RangeStreamer, range_of
@@ -40,16 +41,12 @@ LATE_RECORDS_MS: Final = 15_000
 """The delay before a second pass after a bucket's deletion. That pass removes records that were still in flight."""
 
 
-class DroppedBuckets:
+class DroppedBuckets(Component):
     """Removes the records of deleted or replaced buckets. Also answers `DroppedAsk`, by which members learn that all of
     them have finished the transactions in those buckets."""
 
     def __init__(self, node: NodeContext, recovery: Recovery, lone_writes: LoneWrites) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._storage = node.storage
-        self._read_only_mode = node.read_only_mode
+        super().__init__(node)
         self._streamer = RangeStreamer(node.parts)
         self._recovery = recovery
         self._late_writes = LateWrites(node, lone_writes)
@@ -68,7 +65,7 @@ class DroppedBuckets:
         self._late_writes.on_ring()
         if self._view.has_bucket_epochs and not self._running:
             self._running = True
-            run(self._for_ever(), lambda _: None)
+            run(self._for_ever())
 
     def stop(self) -> None:
         self._streamer.stop()

@@ -9,9 +9,8 @@ members can copy those writes to the new contents later (`node.buckets.late_writ
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.base.databases import FUNCTIONS
@@ -21,17 +20,19 @@ from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
 from quorate.dynamo.ring.view import BucketView
-from quorate.net.waits import Wait, pause, run
+from quorate.net.waits import Wait, pause
 from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.buckets.late_write_rules import REPLY_DELAY_MS, could_acknowledge
+from quorate.node.component import Component, Reply, run_command
 from quorate.node.context import NodeContext
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.paxos.confirmation import members_behind
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.membership.regions import shown_region
 from quorate.node.membership.view import NodeView
-from quorate.node.reports.messages import StatusRequest
+from quorate.node.reports.inspection import status_reports
 from quorate.node.restore.write_holds import WriteHolds
 from quorate.node.store import Admin, BucketEpochStep
 from quorate.node.transactions.partial_transactions import LostDisks
@@ -43,26 +44,20 @@ COULD_WRITE: Final = (
     "lose. Start them, or repeat the command with --force if they are stopped"
 )
 ASK_TIMEOUT_MS: Final = 1_500
-ASK_INTERVAL_MS: Final = 20
 ADOPTED_WITHIN_MS: Final = 3_000
 
-Reply = Callable[[Admin | Failure], None]
 Change = Callable[[ClusterMetadata, int], BucketEpochs]
 """A function that computes the new bucket epochs from the current metadata and the next ring version. May raise
 `CallerError`."""
 
 
-class BucketEpochChanges:
+class BucketEpochChanges(Component):
     """Handles the requests to this node that delete, flush, load or roll back buckets."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions, traces: TraceSurvey) -> None:
+        super().__init__(node)
         self._traces = traces
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
         self._decisions = decisions
-        self._hints = node.storage.hints
 
     def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
         """Delete buckets with all their epochs, as described for `node.store.ClusterAdmin.delete_buckets`."""
@@ -73,7 +68,7 @@ class BucketEpochChanges:
                 raise CallerError(CHANGED)
             return table.deleted(buckets, version, _spared(present, buckets))
 
-        run(self._decided(buckets, deleted, force), reply)
+        run_command(self._decided(buckets, deleted, force), reply)
 
     def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply) -> None:
         """Empty buckets for a client, as described for `node.store.ClusterAdmin.flush_buckets`."""
@@ -92,16 +87,12 @@ class BucketEpochChanges:
                 return Failure("unknown", f"the flush has not reached {', '.join(result.document['unreached'])} yet")
             return result
 
-        run(everywhere(), reply)
+        run_command(everywhere(), reply)
 
     async def _away(self) -> list[int]:
-        found = await self._ring_versions([*filter(self._peers.usable, self._view.other_numbers)])
+        usable = list(filter(self._peers.usable, self._view.other_numbers))
+        found = await answers(self._peers, usable, StandingAsk, ASK_TIMEOUT_MS)
         return [member for member in self._view.other_numbers if member not in found]
-
-    async def _ring_versions(self, members: list[int]) -> dict[int, int]:
-        """The ring version of each of `members` that answers."""
-        found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
-        return {member: answer.confirmed[1] for member, answer in found.items()}
 
     def take(self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply, force: bool = False) -> None:
         """Take one step of a load or rollback, as described for `node.store.ClusterAdmin.change_bucket_epoch`."""
@@ -133,7 +124,7 @@ class BucketEpochChanges:
                     return failure
             return await self._decided([bucket], changed, force or step in ("cancel", "prune"))
 
-        run(taken(), reply)
+        run_command(taken(), reply)
 
     def _region_away(self, bucket: bytes) -> Failure | None:
         """A failure if a region that stores the bucket is unreachable. Its clients would later see a partial load."""
@@ -150,9 +141,9 @@ class BucketEpochChanges:
         """Return a failure if any member still has hints for another region, which would then lack part of the load."""
         view, peers = self._view, self._peers
         members = [*filter(peers.usable, view.other_numbers)]
-        reports = await answers(peers, members, lambda number: StatusRequest(number, ASK_TIMEOUT_MS), ASK_TIMEOUT_MS)
-        owed = {member: msgspec.json.decode(reply.report)["hints"]["homes"] for member, reply in reports.items()}
-        owed[self._ports.number] = peers.names(list(self._hints.by_replica))
+        reports = await status_reports(peers, members, ASK_TIMEOUT_MS)
+        owed = {member: report["hints"]["homes"] for member, report in reports.items()}
+        owed[self._ports.number] = peers.names(list(self._storage.hints.by_replica))
         behind = [
             member
             for member in (self._ports.number, *members)
@@ -169,45 +160,30 @@ class BucketEpochChanges:
 
         def following(present: ClusterMetadata) -> ClusterMetadata:
             nonlocal before, decided
-            version = present.ring.version + 1
-            before, decided = present.bucket_epochs, change(present, version)
-            return replace(present, ring=replace(present.ring, version=version), used_bucket_epochs=decided)
+            before, decided = present.bucket_epochs, change(present, present.ring.version + 1)
+            return replace(present.next_version(), used_bucket_epochs=decided)
 
         if not view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
-        try:
-            for name in buckets:
-                if name != ALL_BUCKETS:
-                    check_bucket_name(name)
-            following(view.metadata)
-        except CallerError as error:
-            return Failure("caller", str(error))
-        if failure := await no_majority(self._ports, self._peers, self._rings):
+        for name in buckets:
+            if name != ALL_BUCKETS:
+                check_bucket_name(name)
+        if failure := self._decisions.refusal(following) or await no_majority(self._node):
             return failure
         away = await self._away()
         if away and not force and could_acknowledge(away, _write_quorums(view, buckets)):
             return self._peers.failure("unavailable", COULD_WRITE, away)
         if failure := await self._decisions.decided(following):
             return failure
-        if behind := await self._behind(decided.changed, away):
+        reached = [member for member in view.other_numbers if member not in away]
+        ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
+        if behind := await members_behind(self._node, reached, decided.changed, ends_ms, ASK_TIMEOUT_MS):
             return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
         replaced = [name for name in buckets if name == ALL_BUCKETS or before.live(name) != decided.live(name)]
         if away and any(name == ALL_BUCKETS or not view.bucket(name).serialised for name in replaced):
             await pause(self._ports, REPLY_DELAY_MS)
-        document = _document(decided, buckets[0] if buckets else ALL_BUCKETS)
-        return Admin({**document, "unreached": self._peers.names(away)})
-
-    async def _behind(self, version: int, away: list[int]) -> list[int]:
-        """Wait until every member that is not in `away` uses ring `version`. Returns the members that are still behind
-        at the deadline."""
-        ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
-        behind = [member for member in self._view.other_numbers if member not in away]
-        while True:
-            found = await self._ring_versions(behind)
-            behind = [member for member in behind if found.get(member, 0) < version]
-            if not behind or self._ports.clock.monotonic_ms() >= ends_ms:
-                return behind
-            await pause(self._ports, ASK_INTERVAL_MS)
+        entry, unreached = decided.entry(buckets[0] if buckets else ALL_BUCKETS), self._peers.names(away)
+        return Admin({"live": entry.live, "previous": entry.previous, "staged": entry.staged, "unreached": unreached})
 
 
 def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
@@ -248,8 +224,3 @@ def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
     if named := [name for name in read_only if name in buckets]:
         raise CallerError(is_read_only(named[0]))
     return read_only
-
-
-def _document(table: BucketEpochs, bucket: bytes) -> dict[str, Any]:
-    entry = table.entry(bucket)
-    return {"live": entry.live, "previous": entry.previous, "staged": entry.staged}

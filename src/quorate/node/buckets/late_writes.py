@@ -30,6 +30,7 @@ from quorate.node.buckets.bucket_epochs import ENTRIES_MAX, BucketEpochs
 from quorate.node.buckets.late_write_rules import LoneSpan, joined, written_in
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.buckets.messages import ContactAsk, ContactReply
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.partial_records import paged_if_large
@@ -42,15 +43,13 @@ ASK_TIMEOUT_MS: Final = 1_000
 BUCKETS_REMEMBERED_MAX: Final = 4_096
 
 
-class LateWrites:
+class LateWrites(Component):
     """Copies late writes when this node reconnects, and reports to peers how long ago a bucket was replaced."""
 
     def __init__(self, node: NodeContext, lone_writes: LoneWrites) -> None:
-        self._node = node
+        super().__init__(node)
         self._lone_writes = lone_writes
         self._streamer = RangeStreamer(node.parts)
-        self._ports = node.ports
-        self._view = node.view
         self._spans = node.storage.lone_spans
         self._table: BucketEpochs | None = None
         """The bucket epochs of the previous ring, kept to detect which buckets a new ring replaces. None until the node
@@ -73,7 +72,7 @@ class LateWrites:
     def _wake(self) -> None:
         if self._spans.exist and not self._running:
             self._running = True
-            run(self._while_needed(), lambda _: None)
+            run(self._while_needed())
 
     def stop(self) -> None:
         self._streamer.stop()
@@ -130,15 +129,13 @@ class _Interrupted(Exception):
     pass
 
 
-class _Rescue:
+class _Rescue(Component):
     """One pass that copies late writes into the bucket epochs that were current when the pass began."""
 
     def __init__(
         self, node: NodeContext, lone_writes: LoneWrites, streamer: RangeStreamer, spans: list[LoneSpan]
     ) -> None:
-        self._node = node
-        self._ports = node.ports
-        self._storage = node.storage
+        super().__init__(node)
         self._table: BucketEpochs = node.view.bucket_epochs
         self._spans = spans
         self._lone_writes = lone_writes

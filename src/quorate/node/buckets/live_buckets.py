@@ -31,6 +31,7 @@ from quorate.dynamo.quorum.requests import GetRequest
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.versions.record import Context
 from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.crdt.key_queues import WaitingRequest
@@ -69,12 +70,11 @@ def _begins_a_write(put: PutRequest) -> bool:
     return put.delivery is None or not is_never_met
 
 
-class LiveBuckets:
+class LiveBuckets(Component):
     """Translates the bucket of each request into its live epoch, and restarts requests whose epoch is retired."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._node = node
-        self._view = node.view
+        super().__init__(node)
 
     def of_get(self, request: GetRequest) -> GetRequest:
         stored = self._view.bucket_epochs.read_as(request.bucket)
@@ -105,26 +105,20 @@ class LiveBuckets:
     def _when_open(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
         """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_WAIT_MS`. Forwarded writes
         and steps of transactions fail immediately instead."""
-        node, waits = self._node, True
 
         def end(is_newer: bool) -> None:
-            nonlocal waits
-            if waits:
-                waits = False
-                if is_newer:
-                    node.put(request, reply)
-                else:
-                    reply(Failure("unavailable", RETIRED))
+            if is_newer:
+                self._node.put(request, reply)
+            else:
+                reply(Failure("unavailable", RETIRED))
 
-        if remaining_ms or request.delivery is not None or not is_ordinary(request.step):
-            end(False)
-        elif request.bucket.startswith(BUCKET_PREFIX):
-            # A write to a DynamoDB table fails at once. The table was deleted, and the next ring may remove the
-            # `conflicts=none` setting that the write relies on.
+        # A write to a DynamoDB table does not wait either. The table was deleted, and the next ring may remove the
+        # `conflicts=none` setting that the write relies on.
+        is_table = request.bucket.startswith(BUCKET_PREFIX)
+        if remaining_ms or request.delivery is not None or not is_ordinary(request.step) or is_table:
             end(False)
         else:
-            node.rings.when_newer(self._view.version, partial(end, True))
-            node.ports.scheduler.call_later(CLOSED_WAIT_MS, partial(end, False))
+            self._node.rings.newer(self._view.version, CLOSED_WAIT_MS).start(end)
 
     def has_ended(self, stored: bytes) -> bool:
         """True if no write may begin in this bucket epoch now."""

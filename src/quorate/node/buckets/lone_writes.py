@@ -19,6 +19,7 @@ from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.gossip.answers import answer
 from quorate.node.buckets.late_write_rules import CONTACT_MS
 from quorate.node.buckets.messages import ContactAsk, ContactReply
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.requests import PutRequest
 
@@ -38,13 +39,12 @@ class _Waiting(NamedTuple):
     ends_ms: float
 
 
-class LoneWrites:
+class LoneWrites(Component):
     """Tracks this node's contact with its region, and delays w=1 writes while it renews that contact."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._node = node
+        super().__init__(node)
         self._clock = node.ports.clock
-        self._view = node.view
         self._spans = node.storage.lone_spans
         self._contact_until_ms = self._renew_ms = self._ask_ms = float("-inf")
         self._is_alone = False

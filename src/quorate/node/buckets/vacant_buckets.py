@@ -17,22 +17,24 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key, bucket_prefixes, prefix_end
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.gossip.answers import answers_with_own, serve
 from quorate.dynamo.ring.buckets import BucketSettings
-from quorate.net.waits import Wait, pause, run, survive, together
-from quorate.node.buckets.bucket_changes import known_everywhere
-from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX, BucketEpochs
+from quorate.net.waits import pause, run, survive
+from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX
 from quorate.node.buckets.messages import VacantAsk, VacantReply
 from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.paxos.confirmation import known_everywhere
 from quorate.node.membership.paxos.decisions import RingDecisions
 
 LOOK_INTERVAL_MS: Final = 1_000
@@ -44,16 +46,13 @@ _OF_A_TABLE: Final = (BucketSettings(conflicts="none"), BucketSettings(conflicts
 """The settings that DynamoDB's CreateTable gives a bucket."""
 
 
-class VacantBuckets:
+class VacantBuckets(Component):
     """Removes the entries of vacant buckets if this node is the reachable member with the lowest number. On every node,
     it answers `VacantAsk`."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
         """`has_guests()` returns True while a node that has left the cluster may still hand over records."""
-        self._node = node
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
+        super().__init__(node)
         self._decisions = decisions
         self._has_guests = has_guests
         self._running = False
@@ -63,7 +62,7 @@ class VacantBuckets:
         self._idle_since = 0
         """`BucketEpochs.changed` as of the last round that removed no entry. A different value starts the next round
         early."""
-        self._peers.dispatch.register({VacantAsk: self._on_ask, VacantReply: self._peers.dispatch.on_reply})
+        serve(self._peers, VacantAsk, self._answer_peer)
 
     def stop(self) -> None:
         self._stopped = True
@@ -71,7 +70,7 @@ class VacantBuckets:
     def on_ring(self) -> None:
         if not self._running and self._has_work():
             self._running = True
-            run(self._while_needed(), lambda _: None)
+            run(self._while_needed())
 
     def _has_work(self) -> bool:
         table, kept = self._view.bucket_epochs, self._ports.options.bucket_entries_kept
@@ -100,7 +99,7 @@ class VacantBuckets:
             return False
         table = view.bucket_epochs
         version, vacant = table.closed_at or 0, list(table.closed or ())
-        await known_everywhere(self._ports, view, self._peers, version)
+        await known_everywhere(self._node, version)
         members = view.ring.members
         vacant = await self._vacant_everywhere(await self._vacant_everywhere(vacant, version), version)
 
@@ -133,29 +132,23 @@ class VacantBuckets:
         others = self._view.other_numbers
         if not names or not all(map(self._peers.usable, others)):
             return []
-        waits: list[Wait[Any]] = [
-            Wait(lambda resume: run(self._vacant_here(names, version), resume)),
-            answers(self._peers, others, lambda number: VacantAsk(number, version, names), ASK_TIMEOUT_MS),
-        ]
-        here, replies = await together(waits)
-        if len(replies) < len(others):
+        question = partial(VacantAsk, ring_version=version, buckets=names)
+        replies = await answers_with_own(self._peers, others, question, ASK_TIMEOUT_MS, self._answer)
+        if len(replies) <= len(others):
             return []
-        return [name for name in here if all(name in reply.buckets for reply in replies.values())]
+        return [name for name in names if all(name in reply.buckets for reply in replies.values())]
 
-    def _on_ask(self, member: int, message: VacantAsk, age_ms: float) -> None:
-        async def answer() -> list[bytes]:
-            if self._answering:
-                return []
-            self._answering = True
-            try:
-                return await self._vacant_here(message.buckets, message.ring_version)
-            finally:
-                self._answering = False
+    async def _answer_peer(self, question: VacantAsk) -> VacantReply:
+        if self._answering:
+            return VacantReply(question.id, [])
+        self._answering = True
+        try:
+            return await self._answer(question)
+        finally:
+            self._answering = False
 
-        def send(vacant: list[bytes]) -> None:
-            self._peers.send(member, VacantReply(message.id, vacant))
-
-        run(answer(), send)
+    async def _answer(self, question: VacantAsk) -> VacantReply:
+        return VacantReply(question.id, await self._vacant_here(question.buckets, question.ring_version))
 
     async def _vacant_here(self, names: list[bytes], version: int) -> list[bytes]:
         node = self._node
@@ -221,7 +214,8 @@ def _closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
     closed = [name for name in names if _may_be_freed(present, name)]
     if not closed or present.bucket_epochs.closed:
         raise CallerError("the buckets have changed")
-    return _following(present, present.bucket_epochs.with_closed(closed, present.ring.version + 1))
+    table = present.bucket_epochs.with_closed(closed, present.ring.version + 1)
+    return replace(present.next_version(), used_bucket_epochs=table)
 
 
 def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> ClusterMetadata:
@@ -237,9 +231,5 @@ def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> Clu
         for name, found in present.buckets.buckets.items()
         if not (found in _OF_A_TABLE and name.startswith(BUCKET_PREFIX) and name in names)
     }
-    return replace(_following(present, table.without(names)), buckets=replace(present.buckets, buckets=settings))
-
-
-def _following(present: ClusterMetadata, table: BucketEpochs) -> ClusterMetadata:
-    ring = replace(present.ring, version=present.ring.version + 1)
-    return replace(present, ring=ring, used_bucket_epochs=table)
+    buckets = replace(present.buckets, buckets=settings)
+    return replace(present.next_version(), used_bucket_epochs=table.without(names), buckets=buckets)

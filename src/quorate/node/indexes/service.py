@@ -7,11 +7,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.errors import CallerError, StorageError
+from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.answers import answers
 from quorate.net.waits import run
-from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.context import NodeContext
 from quorate.node.indexes.backfill import Backfill
 from quorate.node.indexes.declarations import FEED, Index, IndexChange, changed, feed_in
@@ -25,7 +24,6 @@ from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
-from quorate.node.membership.plans.obstacles import no_majority
 
 PROGRESS_TIMEOUT_MS: Final = 500
 
@@ -98,18 +96,7 @@ class IndexService:
             ring = replace(present.ring, version=present.ring.version + 1)
             return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
 
-        view = self._view
-        if not view.serves:
-            return Failure("unavailable", self._rings.why_not_serving)
-        try:
-            following(view.metadata)
-        except CallerError as error:
-            return Failure("caller", str(error))
-        failure = await no_majority(self._ports, self._peers, self._rings) or await self._decisions.decided(following)
-        if failure is not None:
-            return failure
-        await known_everywhere(self._ports, view, self._peers, view.version)
-        return await self._progress(change.bucket)
+        return await self._decisions.apply(following) or await self._progress(change.bucket)
 
     async def _progress(self, bucket: bytes) -> IndexesDocument | Failure:
         if not self._view.serves:

@@ -23,11 +23,13 @@ from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, W
 from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
 from quorate.net.address import split_address
+from quorate.net.waits import run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.metadata import without_secrets
 from quorate.node.membership.plans.obstacles import removal_of
-from quorate.node.membership.reachable_members import Present, find_reachable
+from quorate.node.membership.reachable_members import find_reachable
 from quorate.node.membership.secrets import id_of_key
 from quorate.node.membership.workers import called
 
@@ -39,14 +41,11 @@ _ID_DIGITS: Final = 32
 assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be joined by one plan"
 
 
-class Candidates:
+class Candidates(Component):
     """The candidates that this node has recently heard from."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
+        super().__init__(node)
         self._heard: dict[str, tuple[Candidacy, float]] = {}
 
     def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
@@ -59,7 +58,7 @@ class Candidates:
         reply = CandidacyReply(ring, self._fault(message), self._ports.options.grace_ms // 1000)
         former = next((member for member in members if member.name == message.name), None)
         if not reply.refused and not known and former is not None and self._view.is_member:
-            self._give_back(former, reply, answer)
+            run(self._give_back(former, reply), answer)
             return
         if not reply.refused and not known:
             self._note(message)
@@ -119,44 +118,37 @@ class Candidates:
             for found, when_ms in sorted(self.present(), key=lambda pair: pair[0].name)
         ]
 
-    def _give_back(self, former: Member, reply: CandidacyReply, answer: Callable[[CandidacyReply], None]) -> None:
+    async def _give_back(self, former: Member, reply: CandidacyReply) -> CandidacyReply:
         """Give a node with an empty disk the identity of member `former`, unless the old process may still run."""
         if not self._view.serves:
-            answer(replace(reply, waits_for=self._rings.why_not_serving))
-            return
+            return replace(reply, waits_for=self._rings.why_not_serving)
         members = self._view.ring.members
-
-        def on_found(present: Present, tried: int) -> None:
-            others = len(self._view.names) - 1
-            down = self._peers.unusable()
-            elsewhere = [member for member in members if member.number in down and member.host != former.host]
-            if present:
-                by = ", ".join(self._peers.names(present[former.number]))
-                text = (
-                    f"a member called '{former.name}' is running at {former.peer_address} and answered {by} just now."
-                    " Start a new node with another --name. To give this one an empty disk, stop it first"
-                )
-                answer(replace(reply, refused=text))
-            elif 2 * tried <= others:
-                text = (
-                    f"{tried} of the {others} other members of the cluster can be reached, and it takes more than half"
-                    f" of them to confirm that the former {former.name} has stopped. Start the others. If they are lost"
-                    f" for good, run {removal_of(self._view, down, may_plan=False)}"
-                )
-                answer(replace(reply, waits_for=text))
-            elif elsewhere:
-                missing = ", ".join(member.name for member in elsewhere)
-                text = (
-                    f"{missing} cannot be reached either, so the network may be split, and {former.name} may still run."
-                    f" Start {missing}. If it is lost for good, run"
-                    f" {removal_of(self._view, [member.number for member in elsewhere])}"
-                )
-                answer(replace(reply, waits_for=text))
-            else:
-                log.info("%s has an empty disk: it gets its identity back, and bootstraps", former.name)
-                answer(replace(reply, ring=self._rings.chain.confirmed, returns_as=former.id))
-
-        find_reachable(self._ports, self._view, self._peers, [former.number], on_found)
+        present, tried = await find_reachable(self._node, [former.number])
+        others, down = len(self._view.names) - 1, self._peers.unusable()
+        if present:
+            by = ", ".join(self._peers.names(present[former.number]))
+            text = (
+                f"a member called '{former.name}' is running at {former.peer_address} and answered {by} just now."
+                " Start a new node with another --name. To give this one an empty disk, stop it first"
+            )
+            return replace(reply, refused=text)
+        if 2 * tried <= others:
+            text = (
+                f"{tried} of the {others} other members of the cluster can be reached, and it takes more than half"
+                f" of them to confirm that the former {former.name} has stopped. Start the others. If they are lost"
+                f" for good, run {removal_of(self._view, down, may_plan=False)}"
+            )
+            return replace(reply, waits_for=text)
+        if elsewhere := [member for member in members if member.number in down and member.host != former.host]:
+            missing = ", ".join(member.name for member in elsewhere)
+            text = (
+                f"{missing} cannot be reached either, so the network may be split, and {former.name} may still run."
+                f" Start {missing}. If it is lost for good, run"
+                f" {removal_of(self._view, [member.number for member in elsewhere])}"
+            )
+            return replace(reply, waits_for=text)
+        log.info("%s has an empty disk: it gets its identity back, and bootstraps", former.name)
+        return replace(reply, ring=self._rings.chain.confirmed, returns_as=former.id)
 
     def _note(self, message: Candidacy) -> None:
         self._heard.pop(message.id, None)
@@ -195,15 +187,5 @@ def malformed(message: Candidacy) -> str:
 
 
 def as_member(candidate: Candidacy, number: int) -> Member:
-    return Member(
-        number=number,
-        id=candidate.id,
-        name=candidate.name,
-        host=candidate.host,
-        zone=candidate.zone,
-        weight=candidate.weight,
-        peer_address=candidate.peer_address,
-        client_address=candidate.client_address,
-        http_address=candidate.http_address,
-        region=candidate.region,
-    )
+    """Return the member that `candidate` becomes. It has described every field but the number."""
+    return Member(number, **{name: getattr(candidate, name) for name in Member.__struct_fields__[1:]})

@@ -28,6 +28,7 @@ from quorate.base.ports import Space, Witness
 from quorate.compat.rings import migrated_ledger, must_bootstrap_again
 from quorate.dynamo.ring.local_ring import LocalRing, Versioned
 from quorate.net.messages import PeerMessage
+from quorate.net.waits import Wait
 from quorate.node.membership.metadata import leaves_out, of_value, without_newer_secrets
 from quorate.node.membership.paxos.chain import RingChain, Verdict
 from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory, forgotten
@@ -202,15 +203,15 @@ class CurrentRing(LocalRing):
     def _opened(self, founding: RingValue, newborn: bool, new_cluster: bool) -> tuple[LedgerState, bool]:
         """Load or create the ledger. Also returns whether the store may have been restored from a backup."""
         saved, witness = self._load(), self._ports.engine.report.witness
+        is_suspected = saved is not None and witness != Witness.AGREES
         if saved is None:
             memory = Memory.WHOLE if newborn else Memory.LOST
             saved = LedgerState(founding, memory, wiped=not newborn and not new_cluster)
             self._write(saved)
-        elif witness != Witness.AGREES:
+        elif is_suspected:
             saved = _suspected(saved, witness)
             self._write(saved)
-            return saved, True
-        return saved, False
+        return saved, is_suspected
 
     def _load(self) -> LedgerState | None:
         """Return the stored ledger, after migrating it if an older release wrote it."""
@@ -318,15 +319,17 @@ class CurrentRing(LocalRing):
             self.tell(member)
             return False
         self.ask(member, message.ring_version)
-        if self._parked:
-            self._drop_expired()
+        now_ms = self._ports.clock.monotonic_ms()
+        if self._parked and now_ms - self._parked[0].since_ms > PARKED_MAX_MS:
+            self._parked = [parked for parked in self._parked if now_ms - parked.since_ms <= PARKED_MAX_MS]
+            self._parked_bytes = sum(len(getattr(parked.message, "body", b"")) for parked in self._parked)
         size_bytes = len(getattr(message, "body", b""))
         if len(self._parked) >= PARKED_MESSAGES_MAX or self._parked_bytes + size_bytes > PARKED_BYTES_MAX:
             self._ports.count("requests_not_parked")
             return None
         self._ports.count("requests_parked")
         self._parked_bytes += size_bytes
-        self._parked.append(_Parked(member, message, age_ms, self._ports.clock.monotonic_ms()))
+        self._parked.append(_Parked(member, message, age_ms, now_ms))
         return None
 
     def when_newer(self, version: int, go_on: Callable[[], None]) -> None:
@@ -335,11 +338,20 @@ class CurrentRing(LocalRing):
         elif len(self._waiting) < PARKED_MESSAGES_MAX:
             self._waiting.append((version, go_on))
 
-    def _drop_expired(self) -> None:
-        now_ms = self._ports.clock.monotonic_ms()
-        if now_ms - self._parked[0].since_ms > PARKED_MAX_MS:
-            self._parked = [parked for parked in self._parked if now_ms - parked.since_ms <= PARKED_MAX_MS]
-            self._parked_bytes = sum(len(getattr(parked.message, "body", b"")) for parked in self._parked)
+    def newer(self, version: int, timeout_ms: float) -> Wait[bool]:
+        """Wait until this node has a ring newer than `version`. False if it has none after `timeout_ms`."""
+
+        def start(resume: Callable[[bool], None]) -> None:
+            waiting = [resume]
+
+            def end(is_newer: bool) -> None:
+                if waiting:
+                    waiting.pop()(is_newer)
+
+            self.when_newer(version, lambda: end(True))
+            self._ports.scheduler.call_later(max(0.0, timeout_ms), lambda: end(False))
+
+        return Wait(start)
 
     def _unpark(self) -> None:
         parked, self._parked = self._parked, []

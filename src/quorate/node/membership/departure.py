@@ -21,6 +21,8 @@ from typing import Final
 
 from quorate.base.limits import RING_POLL_INTERVAL_MS
 from quorate.dynamo.ring.transition import Stage, Transition
+from quorate.net.waits import pause, run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 
 log = logging.getLogger(__name__)
@@ -31,23 +33,15 @@ LINGER_MIN_MS: Final = 2.0 * RING_POLL_INTERVAL_MS
 """The minimum time to keep running, so that every client has fetched the new ring."""
 
 
-class Departure:
+class Departure(Component):
     """Watches for this node's removal from the ring, and calls `on_departed` when it has nothing left to do."""
 
     def __init__(self, node: NodeContext, on_departed: Callable[[], None]) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._load = node.load
-        self._rings = node.rings
-        self._storage = node.storage
+        super().__init__(node)
         self.left: Callable[[], int] = lambda: 0
         """Returns the number of partitions of which this node still holds records. `Node` sets it."""
-        self._handed_over = 0
-        self._progressed_ms = 0.0
         self._on_departed = on_departed
-        self._since_ms = 0.0
-        self._leaving = self._waiting = False
+        self._leaving = False
         self._took_part = False
         """True if this node took part in the plan that removes it, so that its records have been copied."""
         self.ended = False
@@ -57,19 +51,11 @@ class Departure:
         plan, me = self._view.ring.transition, self._ports.number
         if self._view.is_member:
             self._took_part = plan is not None and (me in plan.joining or self._is_succeeded(plan))
-            return
-        if self._leaving:
-            return
-        if not self._view.serves:
-            if not self._waiting:
-                self._waiting = True
-                self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._again)
-            return
-        self._leaving = True
-        self._since_ms = self._progressed_ms = self._ports.clock.monotonic_ms()
-        version = self._view.version
-        log.warning("this node has left the cluster (ring version %d); it hands over its hints and stops", version)
-        self._look()
+        elif not self._leaving and self._view.serves:
+            self._leaving = True
+            run(self._leave())
+        elif not self._leaving:
+            self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self.on_ring)
 
     def _is_succeeded(self, plan: Transition) -> bool:
         """True if `plan` removes this node, and has already copied its data to other members of its region."""
@@ -77,28 +63,22 @@ class Departure:
         moved = plan.stage == Stage.READ_NEW and me in plan.leaving and me not in plan.stopped
         return moved and any(member.region == self._view.region for member in plan.after.members)
 
-    def _again(self) -> None:
-        """Retry `on_ring`, which was postponed because this node was not serving yet."""
-        self._waiting = False
-        self.on_ring()
-
-    def _look(self) -> None:
-        for number in self._view.other_numbers:
-            if self._peers.connected(number):
-                # Ask for newer rings, because this node is no longer a member and is not told of them.
+    async def _leave(self) -> None:
+        version, hints = self._view.version, self._storage.hints
+        log.warning("this node has left the cluster (ring version %d); it hands over its hints and stops", version)
+        began_ms = progressed_ms = self._ports.clock.monotonic_ms()
+        handed_over = 0
+        while True:
+            # Ask for newer rings, because this node is no longer a member and is not told of them.
+            for number in filter(self._peers.connected, self._view.other_numbers):
                 self._rings.ask(number)
-        now_ms = self._ports.clock.monotonic_ms()
-        handed_over = self._ports.counters.get("strays_handed_over", 0)
-        if handed_over != self._handed_over or self._storage.hints.by_replica:
-            self._handed_over, self._progressed_ms = handed_over, now_ms
-        given = not self.left() or (self._took_part and now_ms - self._progressed_ms >= STALLED_MS)
-        if (
-            now_ms - self._since_ms >= LINGER_MIN_MS
-            and not (self._storage.hints.by_replica or self._storage.hints.in_memory)
-            and given
-            and not self._load.in_flight
-        ):
-            self.ended = True
-            self._on_departed()
-            return
-        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._look)
+            now_ms, count = self._ports.clock.monotonic_ms(), self._ports.counters.get("strays_handed_over", 0)
+            if count != handed_over or hints.by_replica:
+                handed_over, progressed_ms = count, now_ms
+            given = not self.left() or (self._took_part and now_ms - progressed_ms >= STALLED_MS)
+            is_busy = hints.by_replica or hints.in_memory or self._load.in_flight
+            if given and not is_busy and now_ms - began_ms >= LINGER_MIN_MS:
+                break
+            await pause(self._ports, CHECK_INTERVAL_MS)
+        self.ended = True
+        self._on_departed()

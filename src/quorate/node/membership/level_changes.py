@@ -7,39 +7,31 @@ since the members were asked.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
-
-import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.members import Member
-from quorate.dynamo.gossip.answers import answers
 from quorate.net.waits import run
-from quorate.node.buckets.bucket_changes import known_everywhere
+from quorate.node.component import Component, Reply
 from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
-from quorate.node.reports.messages import StatusRequest
+from quorate.node.reports.inspection import status_reports
 from quorate.node.store import Admin
 
 ASK_TIMEOUT_MS: Final = 1_000
 
-Reply = Callable[[Admin | Failure], None]
 Supported = dict[str, int | None]
 """The highest feature level that each member supports, by name. None if the member did not answer."""
 
 
-class LevelChanges:
+class LevelChanges(Component):
     """Carries out an operator's commands to show and raise the feature level."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
+        super().__init__(node)
         self._decisions = decisions
 
     def show(self, reply: Reply) -> None:
@@ -71,15 +63,12 @@ class LevelChanges:
                 raise CallerError("the cluster is changing. Wait until `quorate transfers` shows no change")
             return present.next_version().at_level(max(level, present.level))
 
-        if failure := await self._decisions.decided(raised):
-            return failure
-        await known_everywhere(self._ports, view, self._peers, view.version)
-        return self._document(supported)
+        return await self._decisions.apply(raised) or self._document(supported)
 
     async def _supported(self, members: list[Member]) -> Supported:
         others = [member.number for member in members if member.number != self._ports.number]
-        found = await answers(self._peers, others, lambda id: StatusRequest(id, ASK_TIMEOUT_MS), ASK_TIMEOUT_MS)
-        levels = {number: level_supported(msgspec.json.decode(answer.report)) for number, answer in found.items()}
+        reports = await status_reports(self._peers, others, ASK_TIMEOUT_MS)
+        levels = {number: level_supported(report) for number, report in reports.items()}
         levels[self._ports.number] = FEATURE_LEVEL_MAX
         return {member.name: levels.get(member.number) for member in members}
 

@@ -21,6 +21,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.answers import answers
 from quorate.net.waits import run
+from quorate.node.component import Component, Reply
 from quorate.node.context import NodeContext
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.metadata import ClusterMetadata
@@ -31,18 +32,13 @@ from quorate.node.store import Admin, RotationStep
 
 ASK_TIMEOUT_MS: Final = 500.0
 
-Reply = Callable[[Admin | Failure], None]
 
-
-class SecretRotation:
+class SecretRotation(Component):
     """Carries out an operator's commands to rotate the secrets."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
         """`has_guests()` returns whether a removed node may still have data to hand over."""
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
+        super().__init__(node)
         self._decisions = decisions
         self._has_guests = has_guests
 
@@ -53,7 +49,7 @@ class SecretRotation:
     async def _take(self, step: RotationStep) -> Admin | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
-        present = self._view.metadata.secrets
+        present, failure = self._view.metadata.secrets, None
         if step == "begin" and len(present) == 1:
             token = self._ports.rng.token_bytes
             pair = ClusterSecret(token(KEY_BYTES).hex(), token(KEY_BYTES).hex())
@@ -63,8 +59,6 @@ class SecretRotation:
             if step == "finish" and (document["missing"] or document["owes"]):
                 return Failure("caller", f"the old secret is still needed by {_needed_by(document)}")
             failure = await self._decided(present, present[-1:])
-        else:
-            failure = None
         return failure or await self._document()
 
     async def _decided(self, before: list[ClusterSecret], after: list[ClusterSecret]) -> Failure | None:
@@ -75,8 +69,7 @@ class SecretRotation:
                 raise CallerError("the secret is being changed through another node. Run the command again")
             return replace(present.next_version(), secrets=after)
 
-        stuck = await no_majority(self._ports, self._peers, self._rings)
-        return stuck or await self._decisions.decided(change)
+        return await no_majority(self._node) or await self._decisions.decided(change)
 
     async def _document(self) -> Admin:
         ring, position = self._view.ring, self._rings.chain.confirmed.position

@@ -7,15 +7,19 @@ from functools import partial
 from typing import Final
 
 from quorate.base.members import Member
+from quorate.dynamo.gossip.answers import serve
 from quorate.dynamo.gossip.gossiper import GossipRounds
+from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.buckets.conversion import Conversion
 from quorate.node.buckets.epoch_changes import BucketEpochChanges
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.candidates import Candidates
 from quorate.node.membership.departure import Departure
 from quorate.node.membership.level_changes import LevelChanges
+from quorate.node.membership.messages import ReachableAsk
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.forks import RingForks
 from quorate.node.membership.paxos.handlers import register_paxos
@@ -24,7 +28,7 @@ from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.driver import PlanDriver
 from quorate.node.membership.plans.progress import Progress
 from quorate.node.membership.plans.reconfiguration import Reconfiguration
-from quorate.node.membership.reachable_members import answer_reachable_asks
+from quorate.node.membership.reachable_members import probe_members
 from quorate.node.membership.secret_rotation import SecretRotation
 from quorate.node.transactions.emptied_check import EmptiedCheck
 from quorate.node.transactions.trace_survey import TraceSurvey
@@ -35,7 +39,7 @@ LINGER_MAX_MS: Final = 1_800_000.0
 member that was removed while unreachable."""
 
 
-class RingService:
+class RingService(Component):
     """Creates and connects one node's membership components: Paxos, gossip, data moves and the operator's commands."""
 
     def __init__(
@@ -48,8 +52,7 @@ class RingService:
         on_member_connected: Callable[[int], None],
     ) -> None:
         """`on_member_connected(number)` is called when a peer that is already connected becomes a member."""
-        self._ports, self._view, self._peers = node.ports, node.view, node.peers
-        self._rings, self._storage = node.rings, node.storage
+        super().__init__(node)
         self._own, self._on_member_connected = own, on_member_connected
         self.on_ring: list[Callable[[], None]] = []
         """Called in order after each switch to a newer ring, once this class's own components have handled it."""
@@ -83,7 +86,7 @@ class RingService:
         self.departure = Departure(node, on_departed)
         node.rings.on_adopted, node.rings.on_connection = self._on_ring, self._emptied.on_connected
         register_paxos(node.peers.dispatch, node.rings, decisions, self._recovery)
-        answer_reachable_asks(node.peers)
+        serve(node.peers, ReachableAsk, partial(probe_members, node.peers))
         node.peers.dispatch.register(gossip.handlers())
 
     def start(self) -> None:
@@ -98,7 +101,7 @@ class RingService:
         self.conversion.on_ring()
         self.buckets.on_ring()
         self.plan_driver.start()
-        self.reconfiguration.announce_address(self._own)
+        run(self.reconfiguration.announce_address(self._own))
         self.departure.on_ring()
 
     def on_connected(self) -> None:

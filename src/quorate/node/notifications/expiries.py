@@ -81,8 +81,8 @@ class Expiries:
         self._scanned, self._commits.observe = (b"", self._on_writes) if on else (_END, None)
         if not self._works:
             self._works = True
-            run(self._fire_while_on(), lambda _: None)
-        run(self._scan(self._run), lambda _: None)
+            run(self._fire_while_on())
+        run(self._scan(self._run))
 
     def _row(self, due_ms: int, key: bytes) -> bytes:
         return self._run + due_ms.to_bytes(8, "big") + key

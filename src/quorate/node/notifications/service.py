@@ -17,14 +17,13 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
+from quorate.dynamo.gossip.answers import serve
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.net.waits import run
-from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.context import NodeContext
 from quorate.node.indexes.declarations import feed_in
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
-from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.notifications.expiries import Expiries
 from quorate.node.notifications.messages import (
     CHANGES_PER_MESSAGE,
@@ -73,7 +72,7 @@ class NotificationService:
         self._metadata = node.view.metadata
         dispatch = node.peers.dispatch
         dispatch.register({Listen: self._on_listen, ListenReply: self._on_listen_reply, KeysChanged: self._on_changed})
-        dispatch.register({FrontEndAsk: self._on_ask, FrontEndReply: dispatch.on_reply})
+        serve(node.peers, FrontEndAsk, self._answer)
 
     def attach(self, front_end: FrontEnd) -> None:
         self._front_end = front_end
@@ -90,17 +89,11 @@ class NotificationService:
         def changed(present: ClusterMetadata) -> ClusterMetadata:
             return replace(present.next_version(), used_redis=replace(present.redis, **changes))
 
-        node, view = self._node, self._view
-        if not view.serves:
-            return Failure("unavailable", node.rings.why_not_serving)
-        if replace(self.settings, **changes) == self.settings:
+        if self._view.serves and replace(self.settings, **changes) == self.settings:
             return None
-        if view.metadata.level < LEVEL:
+        if self._view.serves and self._view.level < LEVEL:
             return Failure("caller", NEEDS_LEVEL)
-        failure = await no_majority(self._ports, self._peers, node.rings) or await self._decisions.decided(changed)
-        if failure is None:
-            await known_everywhere(self._ports, view, self._peers, view.version)
-        return failure
+        return await self._decisions.apply(changed)
 
     def on_ring(self) -> None:
         before, self._metadata = self._metadata, self._view.metadata
@@ -249,6 +242,5 @@ class NotificationService:
 
         ask(self._peers, filter(self._peers.usable, asked), partial(FrontEndAsk, words=question), _ANSWER_MS, done)
 
-    def _on_ask(self, member: int, message: FrontEndAsk, age_ms: float) -> None:
-        words = [] if self._front_end is None else self._front_end.answer(message.words)
-        self._peers.send(member, FrontEndReply(message.id, words))
+    async def _answer(self, question: FrontEndAsk) -> FrontEndReply:
+        return FrontEndReply(question.id, [] if self._front_end is None else self._front_end.answer(question.words))

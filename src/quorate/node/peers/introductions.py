@@ -15,6 +15,7 @@ from typing import Final
 
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.net.messages import PeerMessage
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
 
@@ -26,14 +27,12 @@ RETRY_DELAY_MS: Final = 50.0
 """The delay before another attempt if the introduction could not be sent at all."""
 
 
-class Introductions:
+class Introductions(Component):
     def __init__(
         self, node: NodeContext, state: Callable[[], StoreState], on_introduced: Callable[[int], None]
     ) -> None:
         """`state()` describes this node's store. `on_introduced(member)` is called when a member may be used."""
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
+        super().__init__(node)
         self._state = state
         self._on_introduced = on_introduced
         self._rounds = 0

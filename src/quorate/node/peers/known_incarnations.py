@@ -33,6 +33,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.gossip.gather import ask
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.versions.actor import EPOCH_MASK
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.paxos.protocol import majority
 from quorate.node.peers.incarnations import (
@@ -97,18 +98,6 @@ class _StoredIncarnations(msgspec.Struct, array_like=True):
 class _Known:
     """What this process remembers of another member's incarnations."""
 
-    __slots__ = (
-        "connected",
-        "disk",
-        "frames",
-        "incarnations",
-        "joined_ms",
-        "lasted_ms",
-        "left_ms",
-        "met_ms",
-        "received",
-    )
-
     def __init__(self, incarnations: list[int], frames: int = 0, lasted_ms: int = 0, disk: int = 0) -> None:
         self.incarnations = incarnations
         """The member's latest incarnations, ascending."""
@@ -136,16 +125,11 @@ class _Known:
         return self.incarnations[-1]
 
 
-class Incarnations:
+class Incarnations(Component):
     """Tracks this store's incarnations and the latest ones of each peer, and exchanges them in greetings."""
 
     def __init__(self, node: NodeContext, on_failure: Callable[[StorageError], None]) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
-        self._storage = node.storage
-        self._bootstrap = node.bootstrap
+        super().__init__(node)
         self._on_failure = on_failure
         self._began_ms = self._watching_ms = node.ports.clock.monotonic_ms()
         """When the current incarnation began, and since when this process has run without a stall."""

@@ -17,6 +17,7 @@ from typing import Any, Final
 from quorate.dynamo.gossip import gossip
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.net.messages import PeerMessage
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.paxos import protocol as consensus
 from quorate.node.membership.paxos.ledger import Memory
@@ -42,15 +43,14 @@ _HARMLESS: Final = (
 )
 
 
-class Newcomers:
+class Newcomers(Component):
     """Filters the messages of peers that are not in this node's ring yet."""
 
     def __init__(self, node: NodeContext, introduce: Callable[[int], None]) -> None:
         """`introduce(member)` makes this node and a newly admitted peer describe their stores to each other
         (`introductions`)."""
+        super().__init__(node)
         self._introduce = introduce
-        self._ports = node.ports
-        self._rings = node.rings
         self._dispatch = node.peers.dispatch
         self._introductions: dict[int, tuple[PeerMessage, float]] = {}
         """Each newcomer's latest `Introduction` and its age. It is handled once the newcomer is a member."""

@@ -10,9 +10,9 @@ SUBSCRIBE and the moment when the other nodes learn of it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.peers.messages import Published
 
@@ -20,12 +20,11 @@ Deliver = Callable[[bytes, bytes, bool], None]
 """Called with a published message's channel, its payload, and whether the channel is sharded."""
 
 
-class Publishing:
+class Publishing(Component):
     """Sends this node's published messages to its peers, and receives theirs."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports: Final = node.ports
-        self._view: Final = node.view
+        super().__init__(node)
         self._deliver: Deliver = lambda channel, message, sharded: None
         node.peers.dispatch.register({Published: self._on_published})
 

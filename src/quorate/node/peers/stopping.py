@@ -13,6 +13,7 @@ from typing import Final
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.messages import Probe
 from quorate.net.waits import pause, run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import Stopping
@@ -25,17 +26,14 @@ AVOIDED_MS: Final = 5_000
 """A peer that is still connected this long after announcing its stop is used again."""
 
 
-class OrderlyStop:
+class OrderlyStop(Component):
     """Announces this node's shutdown to its peers, and avoids peers that announce theirs."""
 
     def __init__(self, node: NodeContext, introductions: Introductions, has_moves: Callable[[], bool]) -> None:
         """`has_moves()` returns whether a RENAME or SMOVE still holds a lock on this node."""
+        super().__init__(node)
         self._has_moves = has_moves
         self._introductions = introductions
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._load = node.load
         node.peers.dispatch.register({Stopping: self._on_stopping})
 
     def announce(self, done: Callable[[None], None]) -> None:

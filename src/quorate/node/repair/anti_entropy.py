@@ -17,8 +17,6 @@ from quorate.node.membership.plans.bootstrap import PlanBootstrap
 class _History:
     """The comparisons of one partition since this node started."""
 
-    __slots__ = ("compared_ms", "differed_ms", "peer", "received", "sent")
-
     def __init__(self) -> None:
         self.compared_ms = self.peer = 0
         """When the last complete comparison ended, in Unix milliseconds, and with which peer."""

@@ -72,8 +72,6 @@ class Copy(msgspec.Struct, frozen=True, gc=False):
 class Chunk:
     """The result of one step of a scan. It may be empty."""
 
-    __slots__ = ("copies", "damaged", "size_bytes")
-
     def __init__(self) -> None:
         self.copies: list[Copy] = []
         self.damaged: list[bytes] = []

@@ -8,9 +8,10 @@ from typing import Final, TypeVar
 import msgspec
 
 from quorate.base.keyspace import bucket_name
-from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.gossip.answers import answers_with_own, serve
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, run, together
+from quorate.net.waits import run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.reports.activity import (
     TOP_MAX,
@@ -31,23 +32,20 @@ T = TypeVar("T")
 TIMEOUT_MS: Final = 3_000
 
 
-class ActivityReports:
+class ActivityReports(Component):
     """Implements `node.reports.activity.Activity`. `own_history(since_ms)` gives this node's part of the history."""
 
     def __init__(self, node: NodeContext, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._traffic = node.load.traffic
+        super().__init__(node)
         self._log = log
         self._own_history = own_history
         self._large_keys = LargeKeys(node)
-        self._peers.dispatch.register({ActivityAsk: self._on_ask, ActivityReply: self._peers.dispatch.on_reply})
+        serve(self._peers, ActivityAsk, self._answer)
 
     def end_period(self) -> None:
         """End the current sampling period for hot and large keys. Call this every `STEP_MS`."""
-        self._traffic.end_period(self._ports.clock.monotonic_ms())
-        run(self._large_keys.check_grown(), lambda _: None)
+        self._load.traffic.end_period(self._ports.clock.monotonic_ms())
+        run(self._large_keys.check_grown())
 
     def stop(self) -> None:
         self._large_keys.stop()
@@ -64,22 +62,11 @@ class ActivityReports:
         view, peers = self._view, self._peers
         asked = [one for one in view.other_numbers if peers.usable(one)]
 
-        def question(number: int) -> ActivityAsk:
-            return ActivityAsk(number, top, since_ms)
-
-        here = Wait[dict[int, ActivityReply]](
-            lambda resume: run(self._answer(question(0)), lambda one: resume({self._ports.number: one}))
+        replies = await answers_with_own(
+            peers, asked, lambda id: ActivityAsk(id, top, since_ms), TIMEOUT_MS, self._answer
         )
-        mine, theirs = await together([here, answers(peers, asked, question, TIMEOUT_MS)])
-        replies = mine | theirs
         parts = {peers.names([one])[0]: msgspec.json.decode(replies[one].report, type=kind) for one in sorted(replies)}
         return parts, peers.names([one for one in view.other_numbers if one not in replies])
-
-    def _on_ask(self, member: int, message: ActivityAsk, age_ms: float) -> None:
-        def send(reply: ActivityReply) -> None:
-            self._ports.transport.send(member, reply)
-
-        run(self._answer(message), send)
 
     async def _answer(self, ask: ActivityAsk) -> ActivityReply:
         part = await self._own_top() if ask.top else self._own_history(ask.since_ms)
@@ -89,7 +76,7 @@ class ActivityReports:
         clock, name = self._ports.clock, self._peers.names([self._ports.number])[0]
         hot = [
             HotKey(text_of(bucket_name(bucket)), text_of(key), key, reads, writes)
-            for bucket, key, reads, writes in self._traffic.hottest(clock.monotonic_ms())
+            for bucket, key, reads, writes in self._load.traffic.hottest(clock.monotonic_ms())
         ]
         slow = [
             SlowEntry(name, one.unix_ms, one.duration_us / 1000, [text_of(part) for part in one.arguments], one.address)

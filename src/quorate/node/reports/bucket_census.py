@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+from functools import partial
 from itertools import chain, repeat
 from typing import Final
 
@@ -23,12 +24,13 @@ from quorate.base.keyspace import bucket_name, prefix_end
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
-from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.gossip.answers import answers_with_own, serve
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, pause, run, together
+from quorate.net.waits import pause, run
 from quorate.node.buckets.bucket_ranges import bucket_prefix, first_bucket
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages.layout import member_bytes
@@ -122,18 +124,14 @@ def _position(stored: bytes) -> bytes:
     return bytes([len(stored)]) + stored
 
 
-class BucketCensus:
+class BucketCensus(Component):
     """Collects pages of bucket sizes from all members, and counts this node's share."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
-        self._commits = node.storage.commits
+        super().__init__(node)
         self._running = 0
         self._work = 0
-        self._peers.dispatch.register({CensusAsk: self._on_ask, CensusReply: self._peers.dispatch.on_reply})
+        serve(self._peers, CensusAsk, self._answer)
 
     def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         """Reply with one page of sizes, as described for `node.store.ClusterAdmin.bucket_sizes`."""
@@ -152,12 +150,9 @@ class BucketCensus:
         view, own = self._view, self._ports.number
         others = [member for member in view.other_numbers if self._peers.usable(member)]
 
-        def question(number: int) -> CensusAsk:
-            return CensusAsk(number, [own, *others], only, after, limit)
-
-        here = Wait[dict[int, CensusReply]](lambda resume: self._count(question(0), lambda one: resume({own: one})))
-        mine, theirs = await together([here, answers(self._peers, others, question, TIMEOUT_MS)])
-        replies = {member: one for member, one in {**mine, **theirs}.items() if one.status == Status.OK}
+        question = partial(CensusAsk, members=[own, *others], bucket=only, after=after, limit=limit)
+        found = await answers_with_own(self._peers, others, question, TIMEOUT_MS, self._answer)
+        replies = {member: one for member, one in found.items() if one.status == Status.OK}
         if missing := [member for member in (own, *others) if member not in replies]:
             return self._peers.failure("unavailable", "the keys could not be counted in time", missing)
         upto = min([_position(one.upto) for one in replies.values() if one.upto], default=b"")
@@ -175,26 +170,16 @@ class BucketCensus:
         await pause(self._ports, 0)  # Let other requests run before the caller encodes the page.
         return SizesPage([sums[one] for one in live], upto[1:].hex(), complete)
 
-    def _on_ask(self, member: int, message: CensusAsk, age_ms: float) -> None:
-        def send(reply: CensusReply) -> None:
-            self._ports.transport.send(member, reply)
-
-        self._count(message, send)
-
-    def _count(self, ask: CensusAsk, reply: Callable[[CensusReply], None]) -> None:
-        async def counted() -> CensusReply:
-            self._running += 1
-            try:
-                found = await self._sizes(ask)
-            except StorageError:
-                found = CensusReply(ask.id, Status.FENCED, [], b"")
-            self._running -= 1
-            return found
-
+    async def _answer(self, ask: CensusAsk) -> CensusReply:
         if self._running >= RUNNING_MAX:
-            reply(CensusReply(ask.id, Status.OVERLOADED, [], b""))
-        else:
-            run(counted(), reply)
+            return CensusReply(ask.id, Status.OVERLOADED, [], b"")
+        self._running += 1
+        try:
+            return await self._sizes(ask)
+        except StorageError:
+            return CensusReply(ask.id, Status.FENCED, [], b"")
+        finally:
+            self._running -= 1
 
     async def _sizes(self, ask: CensusAsk) -> CensusReply:
         """Count this node's share of one page. Raises `StorageError`."""
@@ -204,7 +189,7 @@ class BucketCensus:
         if ask.bucket:
             start = _position(table.live(ask.bucket))
             end = prefix_end(start)
-        self._commits.flush()
+        self._storage.commits.flush()
         heads: list[tuple[bytes, int]] = []
         views = self._view.listed(ask.bucket)
         for partition in range(self._view.ring.partitions):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -11,11 +11,15 @@ from quorate import __version__
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.dynamo.gossip.gather import Answers, GatherOperation, ask
+from quorate.dynamo.gossip.answers import answers, serve
+from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.net.messages import PeerMessage, Status
+from quorate.net.waits import run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.crdt.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
 from quorate.node.expiry.key_epochs import key_epoch_of
@@ -44,7 +48,13 @@ ELEMENT_TYPES: Final = {
 _STATES: Final = {int(Status.OK): "holds", int(Status.NOT_READY): "being filled"}
 
 
-class Inspection:
+async def status_reports(peers: Peers, members: Sequence[int], timeout_ms: int) -> dict[int, dict[str, Any]]:
+    """Ask `members` for their reports (`Inspection.report`). Those that do not answer in time are left out."""
+    found = await answers(peers, members, lambda id: StatusRequest(id, timeout_ms), timeout_ms)
+    return {member: msgspec.json.decode(reply.report) for member, reply in found.items()}
+
+
+class Inspection(Component):
     """Builds the documents behind `quorate status` and `quorate where`."""
 
     def __init__(
@@ -56,21 +66,13 @@ class Inspection:
         out_of_touch: Callable[[], str],
         lacking: Callable[[], str],
     ) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
-        self._load = node.load
-        self._rings = node.rings
-        self._storage = node.storage
-        self._bootstrap = node.bootstrap
+        super().__init__(node)
         self._anti_entropy = anti_entropy
         self._sweep = sweep
         self._transfer = transfer
         self._out_of_touch = out_of_touch
         self._lacking = lacking
         self._region_lag = RegionLag(node)
-        self._node = node
         self.last_backup_s = 0
         """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
         server."""
@@ -79,9 +81,7 @@ class Inspection:
         self._risks: list[Risk] = []
         self._risks_of = -1
         """The ring version for which `_risks` was computed."""
-        node.peers.dispatch.register(
-            {StatusRequest: self._on_status_request, StatusReply: node.peers.dispatch.on_reply}
-        )
+        serve(node.peers, StatusRequest, self._answer)
 
     def report(self) -> dict[str, Any]:
         """This node's report about itself."""
@@ -165,53 +165,38 @@ class Inspection:
 
     def status(self, reply: Callable[[Admin], None]) -> None:
         """Reply with the report of every member, or with the reason why it sent none."""
-
-        def done(answers: Answers) -> None:
-            members = []
-            tokens = tokens_by_member(self._view.ring)
-            for member in self._view.ring.members:
-                entry: dict[str, Any] = {
-                    **msgspec.to_builtins(member),
-                    "tokens": tokens[member.number],
-                }
-                if member.number == self._ports.number:
-                    entry["report"] = self.report()
-                elif member.number in answers:
-                    entry["report"] = msgspec.json.decode(answers[member.number].report)
-                elif self._ports.transport.connected(member.number):
-                    entry["report"] = {"state": "silent", "reason": "connected, but did not answer in time"}
-                else:
-                    entry["report"] = {"state": "unreachable", "reason": "no connection"}
-                members.append(entry)
-            ring = self._view.ring
-            regions = regions_document(ring.members, {member["name"]: member["report"] for member in members})
-            reply(
-                Admin(
-                    {
-                        "cluster_id": ring.cluster_id,
-                        "ring_version": ring.version,
-                        "feature_level": self._view.metadata.level,
-                        "partitions": ring.partitions,
-                        "seen_by": self._peers.names([self._ports.number])[0],
-                        "members": members,
-                        "warnings": self._warnings(members),
-                        "awaited": self._awaited(members),
-                        "secret_rotating": len(self._view.metadata.secrets) > 1,
-                        **({"regions": regions} if regions else {}),
-                    }
-                )
-            )
-
         timeout_ms = self._ports.options.request_timeout_ms // 2
-        ask(
-            self._peers,
-            self._view.other_numbers,
-            lambda number: StatusRequest(number, timeout_ms),
-            timeout_ms,
-            done,
-        )
+        run(status_reports(self._peers, self._view.other_numbers, timeout_ms), lambda found: reply(self._status(found)))
 
-    def _warnings(self, members: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def _status(self, reports: dict[int, dict[str, Any]]) -> Admin:
+        ring, tokens = self._view.ring, tokens_by_member(self._view.ring)
+        members = []
+        for member in ring.members:
+            if member.number == self._ports.number:
+                report = self.report()
+            elif member.number in reports:
+                report = reports[member.number]
+            elif self._ports.transport.connected(member.number):
+                report = {"state": "silent", "reason": "connected, but did not answer in time"}
+            else:
+                report = {"state": "unreachable", "reason": "no connection"}
+            members.append({**msgspec.to_builtins(member), "tokens": tokens[member.number], "report": report})
+        regions = regions_document(ring.members, {member["name"]: member["report"] for member in members})
+        document = {
+            "cluster_id": ring.cluster_id,
+            "ring_version": ring.version,
+            "feature_level": self._view.metadata.level,
+            "partitions": ring.partitions,
+            "seen_by": self._peers.names([self._ports.number])[0],
+            "members": members,
+            "warnings": msgspec.to_builtins(self._warnings(members)),
+            "awaited": self._awaited(members),
+            "secret_rotating": len(self._view.metadata.secrets) > 1,
+            **({"regions": regions} if regions else {}),
+        }
+        return Admin(document)
+
+    def _warnings(self, members: list[dict[str, Any]]) -> list[Risk]:
         """Warnings about what the failure of one host could cost (`node.membership.plans.risks`), each with a
         remedy."""
         view = self._view
@@ -221,10 +206,10 @@ class Inspection:
             self._risks_of, self._risks = view.version, risks(view.metadata, view.joint)
         hollow = [member["name"] for member in members if member["report"].get("partitions_being_filled")]
         if not hollow:
-            return msgspec.to_builtins(self._risks)  # type: ignore[no-any-return]
+            return self._risks
         text = f"the copies on {', '.join(hollow)} are still being made"
         remedy = "Wait until they are filled; `quorate status` shows how far they are."
-        return msgspec.to_builtins([*self._risks, Risk(None, text, remedy)])  # type: ignore[no-any-return]
+        return [*self._risks, Risk(None, text, remedy)]
 
     def _awaited(self, members: list[dict[str, Any]]) -> dict[str, Any] | None:
         """The members that may be lost for good, and the command that removes them, or None. A member is listed if it
@@ -251,8 +236,8 @@ class Inspection:
             "remedy": f"run {removal_of(self._view, lost, may_plan=majority)}",
         }
 
-    def _on_status_request(self, member: int, message: StatusRequest, age_ms: float) -> None:
-        self._ports.transport.send(member, StatusReply(message.id, msgspec.json.encode(self.report())))
+    async def _answer(self, question: StatusRequest) -> StatusReply:
+        return StatusReply(question.id, msgspec.json.encode(self.report()))
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin], None]) -> None:
         """Reply with a key's slot, partition and preference list, and with each replica's record."""
@@ -267,19 +252,16 @@ class Inspection:
                 held = self._describe(answers[number]) if number in answers else {"state": "no answer"}
                 region = {"region": region_of[number]} if region_of else {}
                 replicas.append({"node": self._view.names[number], **region, **held})
-            reply(
-                Admin(
-                    {
-                        "bucket": bucket.decode(errors="backslashreplace"),
-                        "key": key.decode(errors="backslashreplace"),
-                        "slot": slot_of_name(canonical_name(bucket, key)),
-                        "partition": partition,
-                        "preference_list": self._peers.names(list(placement.read_replicas)),
-                        "fallbacks": self._peers.names(list(placement.fallbacks)),
-                        "replicas": replicas,
-                    }
-                )
-            )
+            document = {
+                "bucket": bucket.decode(errors="backslashreplace"),
+                "key": key.decode(errors="backslashreplace"),
+                "slot": slot_of_name(canonical_name(bucket, key)),
+                "partition": partition,
+                "preference_list": self._peers.names(list(placement.read_replicas)),
+                "fallbacks": self._peers.names(list(placement.fallbacks)),
+                "replicas": replicas,
+            }
+            reply(Admin(document))
 
         timeout_ms = self._ports.options.request_timeout_ms // 2
         others = [number for number in members if number != self._ports.number]

@@ -20,13 +20,14 @@ from quorate.base.errors import StorageError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, is_storage_key, prefix_end, storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.gossip.answers import answer, numbered, serve
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run, together
 from quorate.node.buckets.bucket_ranges import first_bucket
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import lives
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, CountRequest
@@ -46,17 +47,13 @@ class _Tally:
         self.fingerprint = 0
 
 
-class KeyCount:
+class KeyCount(Component):
     """Collects exact counts from all members, and counts this node's share."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._bootstrap = node.bootstrap
-        self._storage = node.storage
+        super().__init__(node)
         self._running = 0
-        self._peers.dispatch.register({CountAsk: self._on_ask, CountReply: self._peers.dispatch.on_reply})
+        serve(self._peers, CountAsk, self._page)
 
     def count(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
         """Reply with the number of keys, or None, as described for `node.store.ClusterAdmin.count_keys`."""
@@ -89,7 +86,10 @@ class KeyCount:
     async def _of_member(self, member: int, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
         total = fingerprint = 0
         while request.is_wanted():
-            page = await self._page_of(member, ask)
+            if member == self._ports.number:
+                page = await self._page(ask)
+            else:
+                page = await answer(self._peers, member, partial(numbered, ask), TIMEOUT_MS)
             if page is None or page.status != Status.OK:
                 break
             total += sum([keys for stored, keys in page.counts if request.counts(bucket_name(stored))])
@@ -98,18 +98,6 @@ class KeyCount:
                 return total, fingerprint
             ask = msgspec.structs.replace(ask, start=page.next_key)
         return None
-
-    async def _page_of(self, member: int, ask: CountAsk) -> CountReply | None:
-        if member == self._ports.number:
-            return await self._page(ask)
-        found = await answers(self._peers, [member], lambda number: msgspec.structs.replace(ask, id=number), TIMEOUT_MS)
-        return found.get(member)
-
-    def _on_ask(self, member: int, message: CountAsk, age_ms: float) -> None:
-        def send(reply: CountReply) -> None:
-            self._ports.transport.send(member, reply)
-
-        run(self._page(message), send)
 
     def _counter(self, bucket: BucketView, placement: Placement, ask: CountAsk) -> int:
         """The member number of the replica that counts this partition for `ask`; 0 if too few replicas are

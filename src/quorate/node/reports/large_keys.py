@@ -19,6 +19,7 @@ from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.waits import pause, run, survive
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.repair.streamer import Chunk, RangeStreamer, partition_range
 from quorate.node.reports.activity import TOP_MAX, LargeKey, text_of
@@ -35,14 +36,11 @@ GROWN_BYTES_MAX: Final = 2 * MIB
 """Maximum bytes read in one call of `check_grown`."""
 
 
-class LargeKeys:
+class LargeKeys(Component):
     """Keeps the list of this node's largest keys."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._load = node.load
+        super().__init__(node)
         self._found: dict[bytes, KeySummary] = {}
         """The largest keys found so far, by storage key."""
         self._floor_bytes = 0
@@ -64,7 +62,7 @@ class LargeKeys:
         reach = [one for one in self._view.other_numbers if self._peers.usable(one)]
         if not self._searching and self._view.serves and (now_ms >= self._search_due_ms or reach != self._reach):
             self._reach = reach
-            run(self._search(), lambda _: None)
+            run(self._search())
         if now_ms >= self._check_due_ms:
             self._check_due_ms = now_ms + CHECK_VALID_MS
             await self.check_grown()

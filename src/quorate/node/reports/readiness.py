@@ -15,22 +15,18 @@ from typing import Final
 
 from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 
 PATIENCE_MS: Final = 5_000.0
 """How long after its start, or its first link, a node waits for members that may have hints for it."""
 
 
-class Readiness:
+class Readiness(Component):
     """Tracks whether this node is ready, and gives the reason if it is not."""
 
     def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None]) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
-        self._bootstrap = node.bootstrap
+        super().__init__(node)
         self._facts_of = facts_of
         self._awaited = dict.fromkeys(node.view.other_numbers, True)
         """Members that have not connected since this node has started, or was cut off."""

@@ -9,19 +9,19 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.members import Member
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.regions import members_by_region
 
 Document = dict[str, Any]
 
 
-class RegionLag:
+class RegionLag(Component):
     """Measures the lag of each other region behind this node's writes."""
 
     def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
         self._clock = node.ports.clock
-        self._view = node.view
-        self._peers = node.peers
         self._cross_region = node.cross_region
         self._hints = node.storage.hints
 

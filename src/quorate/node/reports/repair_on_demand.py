@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from quorate.dynamo.repair.exchange import ExchangeFigures, PartitionFigures
 from quorate.net.waits import pause, run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.repair.anti_entropy import NodeAntiEntropy
 
@@ -26,15 +27,11 @@ RETRY_MS: Final = 1_000.0
 """The wait between attempts with a peer whose trees are being rebuilt."""
 
 
-class Repair:
+class Repair(Component):
     """The state of the running repair, or of the last one."""
 
     def __init__(self, node: NodeContext, anti_entropy: NodeAntiEntropy) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
-        self._storage = node.storage
+        super().__init__(node)
         self._anti_entropy = anti_entropy
         self._state = "idle"
         self._bucket = b""
@@ -53,7 +50,7 @@ class Repair:
         self._damaged = self._verified = 0
         self._progress = {member: {"state": "waiting"} for member in self._view.other_numbers if self._shares(member)}
         self._began_ms = self._ended_ms = self._ports.clock.monotonic_ms()
-        run(self._pass(), lambda result: None)
+        run(self._pass())
 
     def status(self, reply: Callable[[dict[str, Any]], None]) -> None:
         """Reply with the repair's progress. During a repair the reply is delayed briefly, so a client can poll in a

@@ -41,6 +41,7 @@ from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.fair_share import FairShare
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, pause, run, survive
+from quorate.node.component import Component
 from quorate.node.consensus.registers import pending_in
 from quorate.node.context import NodeContext
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply
@@ -81,18 +82,13 @@ class _InFlight:
         self.count -= 1
 
 
-class TombstoneCollector:
+class TombstoneCollector(Component):
     """Leads the collection of this node's batches, and answers `CollectAsk` and `Collect` from other members."""
 
     def __init__(self, node: NodeContext, guests: Callable[[], bool]) -> None:
         """`guests()` returns True while a node that has left the cluster is still connected, and so may hand over old
         records."""
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
-        self._load = node.load
-        self._storage = node.storage
+        super().__init__(node)
         self._guests = guests
         self.waiting = WaitingProofs()
         self._first_questions = _InFlight(node.ports)
@@ -229,7 +225,7 @@ class TombstoneCollector:
         """Begin the second round of the batches that are due."""
         if not self._maturing:
             self._maturing = True
-            run(self._ask_again(), lambda _: None)
+            run(self._ask_again())
 
     async def _ask_again(self) -> None:
         """Start the second round of one due batch in each iteration of the event loop."""

@@ -11,23 +11,19 @@ from collections.abc import Callable, Mapping
 from quorate.base.errors import DamagedRecord, PeerError, StorageError
 from quorate.base.limits import HOLDS_ENTRIES_MAX, IN_FLIGHT_REQUESTS_MAX
 from quorate.net.messages import Status
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import NONE, Stamps
 
 
-class HeldKeys:
+class HeldKeys(Component):
     """Handles `HoldsAsk`."""
 
     def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
         """`meet` is `MissedCollections.meet`. If the peer says that it has missed a purge of tombstones, `meet` checks
         whether this node has missed it too."""
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._rings = node.rings
-        self._storage = node.storage
-        self._bootstrap = node.bootstrap
+        super().__init__(node)
         self._meet = meet
         node.peers.dispatch.register({HoldsAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply})
 

@@ -41,6 +41,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.net.waits import pause, run, survive
+from quorate.node.component import Component
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import decode_register
 from quorate.node.context import NodeContext
@@ -61,23 +62,18 @@ PLAN_KEY: Final = b"missed conversion plan"
 FREEING_KEY: Final = b"missed freeing"
 
 
-class MissedCollections:
+class MissedCollections(Component):
     """Takes partitions out of service (`Bootstrap.held_back`) until their possibly deleted records are removed."""
 
     def __init__(self, node: NodeContext, introductions: Introductions) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
+        super().__init__(node)
         self._streamer = RangeStreamer(node.parts)
-        self._peers = node.peers
-        self._storage = node.storage
-        self._bootstrap = node.bootstrap
         self._introductions = introductions
         self._has_met = False
         """True once this process has connected to a peer. Before that, it cannot have sent old records to any node, so
         cleaning need not wait."""
         self._due_ms = 0.0
-        self._rings: dict[int, int] = {}
+        self._ring_versions: dict[int, int] = {}
         """Each peer's ring version. Cleaning waits until this node has the newest ring, because an older one may not
         list all replicas of a key."""
         self._running = False
@@ -133,11 +129,11 @@ class MissedCollections:
 
     @property
     def _newest_ring(self) -> int:
-        return max(self._rings.values(), default=0)
+        return max(self._ring_versions.values(), default=0)
 
     def on_state(self, peer: int, state: StoreState) -> None:
         """Compare stamps with a peer that has connected. Raises `StorageError`."""
-        self._rings[peer] = state.ring_version
+        self._ring_versions[peer] = state.ring_version
         if self._ports.number == FOUNDER and not state.empty and self._storage.stamps.compare_alone(state.stamps):
             self._storage.commits.wait(False, no_waiter, None)
         self.meet(state.stamps)
@@ -174,7 +170,7 @@ class MissedCollections:
         self._bootstrap.begin(partitions)
         if not self._running:
             self._running = True
-            run(self._until_caught_up(), lambda _: None)
+            run(self._until_caught_up())
 
     def _refuses(self, member: int, message: Read | Write | PartialWrite | HintedRead | HintedWrite) -> bool:
         """Refuse a peer's request if its partition is out of service for cleaning. True if it was refused."""

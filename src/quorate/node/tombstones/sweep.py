@@ -38,6 +38,7 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
 from quorate.net.waits import admission, pause, run, survive
+from quorate.node.component import Component
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, pending_in
 from quorate.node.context import NodeContext
@@ -54,18 +55,13 @@ CLEAR_INTERVAL_MS = 2_000.0
 """The time between two attempts to hand over strays."""
 
 
-class Sweep:
+class Sweep(Component):
     """Runs the periodic passes, and hands over strays after changes of the ring."""
 
     def __init__(self, node: NodeContext, collector: TombstoneCollector) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
+        super().__init__(node)
         self._background = node.load.background
         self._streamer = RangeStreamer(node.parts)
-        self._storage = node.storage
-        self._bootstrap = node.bootstrap
         self._collector = collector
         self._batches = {False: Batch(False), True: Batch(True)}
         """The two batches being filled for the collector: under True the records that are entirely dead, and under
@@ -90,7 +86,7 @@ class Sweep:
 
     def start(self) -> None:
         """Begin the passes, and hand over any strays that the previous process has left."""
-        run(self._for_ever(), lambda _: None)
+        run(self._for_ever())
         self._ports.scheduler.call_later(CLEAR_INTERVAL_MS, self.on_ring)
 
     def stop(self) -> None:
@@ -281,10 +277,10 @@ class Sweep:
         before, self._one_kept = self._one_kept, self._keeping_one()
         changed = [bucket for bucket in self._one_kept if bucket not in before]
         if changed:
-            run(self._drop_siblings(changed), lambda _: None)
+            run(self._drop_siblings(changed))
         if not self._clearing:
             self._clearing = True
-            run(self._clear(), lambda _: None)
+            run(self._clear())
 
     async def _clear(self) -> None:
         await survive(self._ports, self._clear_out())

@@ -25,8 +25,6 @@ _decode: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 class Batch:
     """Records that the background scan (`sweep`) proposes for removal together."""
 
-    __slots__ = ("entries", "horizon_ms", "overdue", "size_bytes", "whole")
-
     def __init__(self, whole: bool) -> None:
         self.whole = whole
         """True if nothing in any record of the batch is live."""
@@ -50,8 +48,6 @@ class Terms(msgspec.Struct, frozen=True, gc=False):
 
 class Proof:
     """A batch that all members have confirmed once. They are asked again at `due_ms` on the monotonic clock."""
-
-    __slots__ = ("_packed", "count", "due_ms", "highest", "lowest", "overdue", "partitions", "terms")
 
     def __init__(self, terms: Terms, entries: list[Entry], overdue: int, due_ms: float) -> None:
         self.terms = terms

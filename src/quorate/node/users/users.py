@@ -191,8 +191,6 @@ def _patterns(patterns: Sequence[str]) -> list[str]:
 class Account:
     """The rights of a logged-in user, with a cache of the answers for each bucket."""
 
-    __slots__ = ("_read", "_write", "everything", "name", "readable", "writable")
-
     def __init__(self, name: str, user: User) -> None:
         self.name = name
         self.everything = user.admin

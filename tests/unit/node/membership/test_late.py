@@ -8,10 +8,10 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage
-from quorate.node.buckets.bucket_changes import ASKED_MAX
 from quorate.node.membership.current_ring import ASK_INTERVAL_MS as RING_ASK_INTERVAL_MS
 from quorate.node.membership.departure import LINGER_MIN_MS, STALLED_MS
 from quorate.node.membership.messages import StandingAsk
+from quorate.node.membership.paxos.confirmation import ASKED_MAX
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, ATTEMPTS_MAX, BACKOFF_MAX_MS
 from quorate.node.membership.paxos.protocol import Announcement, RecoveryAnswer, RingAsk

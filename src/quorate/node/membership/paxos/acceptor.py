@@ -26,8 +26,6 @@ from quorate.node.membership.paxos.protocol import (
 
 
 class Acceptor:
-    __slots__ = ("_ledger", "number")
-
     def __init__(self, number: int, ledger: Ledger) -> None:
         self.number = number
         self._ledger = ledger

@@ -51,8 +51,6 @@ class Verdict(IntEnum):
 class RingChain:
     """One member's newest ring, its votes on the next one, and its attempts to propose that one."""
 
-    __slots__ = ("_acceptor", "_attempt", "_ledger", "number")
-
     def __init__(self, number: int, saved: LedgerState) -> None:
         """`saved` is the ledger as it is on disk. The caller must store a new ledger before passing it here."""
         self.number = number

@@ -1,8 +1,8 @@
-"""Confirms with a majority of the members that this node's ring is current.
+"""Asks the members which ring they use: to see that a change has spread, or that this node's ring is current.
 
 After a stall, a node may still have its connections and yet have missed a new ring. A request for a key reveals this,
 because the replicas reject an old ring version. An answer that comes from the ring alone, such as "no such table",
-involves no replica, and so needs this check.
+involves no replica, and so needs `confirm_ring`.
 """
 
 from __future__ import annotations
@@ -10,23 +10,44 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
 from quorate.net.waits import pause
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.protocol import majority
-from quorate.node.membership.view import NodeView
 
 PATIENCE_MS: Final = 3_000
 ASK_TIMEOUT_MS: Final = 500
+BRIEF_TIMEOUT_MS: Final = 200
+ASKED_MAX: Final = 10
 ASK_INTERVAL_MS: Final = 20
 NO_MAJORITY: Final = Failure("unavailable", "this node cannot reach a majority of the members")
 
 
-async def confirm_ring(ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing) -> Failure | None:
+async def known_everywhere(node: NodeContext, version: int) -> None:
+    """Wait briefly until all reachable members use ring `version`, so that a client finds its change on any of them."""
+    for _ in range(ASKED_MAX):
+        found = await answers(node.peers, node.view.other_numbers, StandingAsk, BRIEF_TIMEOUT_MS)
+        if all(answer.confirmed[1] >= version for answer in found.values()):
+            return
+        await pause(node.ports, ASK_INTERVAL_MS)
+
+
+async def members_behind(
+    node: NodeContext, members: list[int], version: int, ends_ms: float, timeout_ms: float = BRIEF_TIMEOUT_MS
+) -> list[int]:
+    """Wait until `members` use ring `version`, and return those that have not confirmed it by `ends_ms`."""
+    while True:
+        found = await answers(node.peers, members, StandingAsk, timeout_ms)
+        members = [member for member in members if member not in found or found[member].confirmed[1] < version]
+        if not members or node.ports.clock.monotonic_ms() >= ends_ms:
+            return members
+        await pause(node.ports, ASK_INTERVAL_MS)
+
+
+async def confirm_ring(node: NodeContext) -> Failure | None:
     """Wait until this node's ring is as new as that of a majority of the voters. Fails if too few answer."""
+    ports, view, peers, rings = node.ports, node.view, node.peers, node.rings
     if not view.serves:
         return Failure("unavailable", rings.why_not_serving)
     voters, first = rings.chain.ring.voters, view.version

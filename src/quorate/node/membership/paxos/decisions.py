@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import replace
@@ -23,20 +24,22 @@ from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.failure import Failure
 from quorate.base.plain_text import shell_word
 from quorate.net.waits import Wait
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata, Fate, fate_of, following, of_value
+from quorate.node.membership.paxos.confirmation import known_everywhere
 from quorate.node.membership.paxos.ledger import Held
 from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Outcome, Outgoing, Proposer, retry_delay_ms
 from quorate.node.membership.paxos.protocol import (
     NO_BALLOT,
     Accept,
-    Announcement,
     Ballot,
     Prepare,
     Refusal,
     Reply,
     RingValue,
 )
+from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.membership.plans.succession import check_succession
 
 log = logging.getLogger(__name__)
@@ -56,33 +59,27 @@ Change = Callable[[ClusterMetadata], ClusterMetadata]
 Decided = Callable[[Failure | None], None]
 
 
+@dataclass
 class _Request:
     """One change, and the progress of proposing it."""
 
-    __slots__ = ("attempts", "change", "decided", "done", "highest", "proposed", "sent")
-
-    def __init__(self, change: Change, done: Decided) -> None:
-        self.change = change
-        self.done = done
-        self.attempts = 0
-        self.sent = False
-        """True once the change was sent to the voters. From then on, another proposer may complete it."""
-        self.highest = NO_BALLOT
-        self.proposed: RingValue | None = None
-        """The latest ring proposed for this change. It may still be decided."""
-        self.decided = False
-        """True if `proposed` has been decided, through any proposer."""
+    change: Change
+    done: Decided
+    attempts: int = 0
+    sent: bool = False
+    """True once the change was sent to the voters. From then on, another proposer may complete it."""
+    highest: Ballot = NO_BALLOT
+    proposed: RingValue | None = None
+    """The latest ring proposed for this change. It may still be decided."""
+    decided: bool = False
+    """True if `proposed` has been decided, through any proposer."""
 
 
-class RingDecisions:
+class RingDecisions(Component):
     """One node's proposer and voter for changes of the cluster metadata."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
+        super().__init__(node)
         self._chain = node.rings.chain
         self._waiting: deque[_Request] = deque()
         self._current: _Request | None = None
@@ -113,27 +110,37 @@ class RingDecisions:
         """Propose `change`, and wait for the result. This is `decide` for coroutines."""
         return Wait(lambda resume: self.decide(change, resume))
 
-    def force(self, make: Callable[[ClusterMetadata], ClusterMetadata], done: Decided) -> None:
-        """Adopt and announce the result of `make` without a vote, on an operator's order."""
+    async def apply(self, change: Change) -> Failure | None:
+        """Decide an operator's `change`, and wait until all reachable members use it."""
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        failure = self.refusal(change) or await no_majority(self._node) or await self.decided(change)
+        if failure is None:
+            await known_everywhere(self._node, self._view.version)
+        return failure
+
+    def refusal(self, change: Change) -> Failure | None:
+        """Try `change` on this node's metadata, to reject an invalid one even if no majority is reachable."""
         try:
-            base = self._chain.ring
-            value = following(base, make(of_value(base)), base.forced + 1)
-            held = self._chain.force(value)
+            change(self._view.metadata)
         except CallerError as error:
-            done(Failure("caller", str(error)))
-            return
-        log.warning("ring version %d is forced by an operator, without a majority", value.version)
+            return Failure("caller", str(error))
+        return None
 
-        def forced(_: Announcement) -> None:
-            self._announce()
-            done(None)
-
-        self._rings.make_durable(held, forced, lambda: done(self._disk_failure(sent=False)))
+    async def force(self, metadata: ClusterMetadata) -> Failure | None:
+        """Adopt and announce `metadata` without a vote, on an operator's order. Raises `CallerError`."""
+        base = self._chain.ring
+        held = self._chain.force(following(base, metadata, base.forced + 1))
+        log.warning("ring version %d is forced by an operator, without a majority", metadata.ring.version)
+        if not await Wait[bool](lambda end: self._rings.make_durable(held, lambda _: end(True), lambda: end(False))):
+            return self._disk_failure(sent=False)
+        self._announce()
+        return None
 
     def _next(self) -> None:
         if self._current is None and self._waiting:
             self._current = self._waiting.popleft()
-            self._try()
+            self._try(self._current)
 
     def _finish(self, failure: Failure | None) -> None:
         request, self._current, self._proposer = self._current, None, None
@@ -141,10 +148,8 @@ class RingDecisions:
         self._ports.scheduler.call_soon(self._next)
         request.done(failure)
 
-    def _try(self) -> None:
+    def _try(self, request: _Request) -> None:
         """Make one more attempt at the current change, based on the newest ring."""
-        request = self._current
-        assert request is not None
         base = self._chain.ring
         before = of_value(base)
         fate = fate_of(request.proposed, base, before)
@@ -156,7 +161,9 @@ class RingDecisions:
             self._finish(Failure("unknown", "the change was proposed, and many others have been decided since"))
             return
         if self._read_only_mode.reason and not self._view.serves:
-            self._give_up(base, Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}"))
+            self._give_up(
+                request, base, Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}")
+            )
             return
         try:
             after = request.change(before)
@@ -164,10 +171,10 @@ class RingDecisions:
             request.proposed = following(base, after, base.forced)
             held = self._chain.begin(request.proposed, request.highest)
         except CallerError as error:
-            self._give_up(base, Failure("caller", str(error)))
+            self._give_up(request, base, Failure("caller", str(error)))
             return
         except Unavailable as error:
-            self._give_up(base, Failure("unavailable", str(error)))
+            self._give_up(request, base, Failure("unavailable", str(error)))
             return
         attempt = self._timed(request)
         self._rings.make_durable(
@@ -197,10 +204,8 @@ class RingDecisions:
 
         self._rings.make_durable(self._chain.learn(ring), kept, lambda: self._disk_failed(request))
 
-    def _give_up(self, base: RingValue, failure: Failure) -> None:
+    def _give_up(self, request: _Request, base: RingValue, failure: Failure) -> None:
         """End the current change with `failure`, or as unknown if an earlier proposal of it may still be decided."""
-        request = self._current
-        assert request is not None
         if request.sent and fate_of(request.proposed, base, of_value(base)) is not Fate.PASSED_OVER:
             text = f"the change was proposed, and may have been decided before this came in its way: {failure.message}"
             failure = Failure("unknown", text)
@@ -251,7 +256,7 @@ class RingDecisions:
             # The attempt is still waiting for the disk. Cancel it: if it started after this timeout, nothing would ever
             # end it.
             self._attempt += 1
-            self._retry()
+            self._retry(self._current)
         elif proposer.outcome is None:
             proposer.on_timeout()
             self._send([])
@@ -266,7 +271,8 @@ class RingDecisions:
             if outcome.abstaining and request.attempts >= ABSTENTIONS_MAX and not request.sent:
                 self._finish(self._stuck(outcome.abstaining))
             else:
-                self._retry(max(outcome.highest, request.highest))
+                request.highest = max(outcome.highest, request.highest)
+                self._retry(request)
             return
         ours = outcome.end is End.DECIDED and ring == request.proposed
 
@@ -278,20 +284,13 @@ class RingDecisions:
             if ours:
                 self._finish(None)
             else:
-                self._retry(soon=True)
+                self._retry(request, soon=True)
 
         self._rings.make_durable(self._chain.learn(ring), learned, lambda: self._disk_failed(request))
 
-    def _retry(self, highest: Ballot | None = None, soon: bool = False) -> None:
-        """Schedule another attempt with a ballot above `highest`, or fail the change if it has had too many attempts.
-
-        The attempt follows a random backoff, unless `soon` is true.
-        """
-        request = self._current
-        assert request is not None
+    def _retry(self, request: _Request, soon: bool = False) -> None:
+        """Try again after a random backoff, or `soon`. Fails the change if it has had too many attempts."""
         self._proposer = None
-        if highest is not None:
-            request.highest = highest
         delay_ms = retry_delay_ms(max(1, request.attempts), self._ports.rng)
         if delay_ms is None:
             self._finish(self._undecided(request))
@@ -299,7 +298,7 @@ class RingDecisions:
 
         def again() -> None:
             if self._current is request and self._proposer is None:
-                self._try()
+                self._try(request)
 
         self._ports.scheduler.call_later(0.0 if soon else delay_ms, again)
 
@@ -367,8 +366,10 @@ class RingDecisions:
         if unfinished is None or unfinished != self._unfinished:
             self._unfinished, self._unfinished_since_ms = unfinished, now_ms
             return
-        rank = sorted(self._chain.ring.voters).index(self._ports.number) if self._may_finish() else -1
-        if rank < 0 or now_ms - self._unfinished_since_ms < UNFINISHED_AFTER_MS * (1 + rank):
+        voters = self._chain.ring.voters
+        if self.deciding or self._ports.number not in voters:
+            return
+        if now_ms - self._unfinished_since_ms < UNFINISHED_AFTER_MS * (1 + voters.index(self._ports.number)):
             return
         self._unfinished_since_ms = now_ms
         log.info("proposing ring version %d again, because its vote was not completed", unfinished.version)
@@ -384,6 +385,3 @@ class RingDecisions:
             return wanted
 
         self.decide(finish, lambda failure: None)
-
-    def _may_finish(self) -> bool:
-        return self._current is None and self._ports.number in self._chain.ring.voters

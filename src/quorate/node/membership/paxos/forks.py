@@ -15,6 +15,7 @@ fork.
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import Final
 
 from msgspec.structs import asdict, replace
@@ -24,6 +25,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_changes import BucketChanges
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata, of_value
 from quorate.node.membership.paxos.decisions import Change, RingDecisions
@@ -39,13 +41,11 @@ TRIES_MAX: Final = 100
 USERS_SHOWN_MAX: Final = 16
 
 
-class RingForks:
+class RingForks(Component):
     """Merges the changes of forked rings into this node's ring, one ring at a time."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions, buckets: BucketChanges) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._rings = node.rings
+        super().__init__(node)
         self._decisions = decisions
         self._buckets = buckets
         self._waiting: list[RingValue] = []
@@ -61,7 +61,7 @@ class RingForks:
             return
         self._waiting.append(other)
         if len(self._waiting) == 1:
-            run(self._keep_both(), lambda _: None)
+            run(self._keep_both())
 
     async def _keep_both(self) -> None:
         while self._waiting:
@@ -83,7 +83,7 @@ class RingForks:
                 return False
         theirs = of_value(other)
         for bucket, changes in lost_settings(view.metadata.buckets, theirs.buckets).items():
-            reply = await self._set(bucket, changes)
+            reply = await Wait[Admin | Failure](partial(self._buckets.set, bucket, changes))
             if isinstance(reply, Failure) and reply.kind != "caller":
                 return False
             if isinstance(reply, Failure):
@@ -117,9 +117,6 @@ class RingForks:
             log.error("buckets that the other decision has deleted or replaced are unchanged: %s", error)
             return True
         return await self._decisions.decided(merged) is None
-
-    def _set(self, bucket: bytes, changes: dict[str, str]) -> Wait[Admin | Failure]:
-        return Wait(lambda resume: self._buckets.set(bucket, changes, resume))
 
 
 def lost_settings(present: BucketTable, other: BucketTable) -> dict[bytes, dict[str, str]]:

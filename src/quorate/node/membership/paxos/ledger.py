@@ -73,8 +73,6 @@ def forgotten(state: LedgerState) -> LedgerState:
 class Ledger:
     """Tracks the current state (`now`), and the state that would survive a crash (`durable`)."""
 
-    __slots__ = ("_durable_serial", "_serial", "durable", "now")
-
     def __init__(self, saved: LedgerState) -> None:
         self.now = saved
         self.durable = saved
@@ -116,8 +114,6 @@ class Held(Generic[T]):
 
     If the sync fails, the node cannot tell which promises are on disk. It must not vote again until it has restarted.
     """
-
-    __slots__ = ("_ledger", "_reply", "_serial", "_state", "_taken_serial")
 
     def __init__(self, ledger: Ledger, reply: T, serial: int) -> None:
         self._ledger = ledger

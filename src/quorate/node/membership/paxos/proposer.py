@@ -73,19 +73,6 @@ class Outcome(msgspec.Struct, frozen=True):
 class Proposer:
     """One attempt to decide a ring. `outcome` is None while it is under way."""
 
-    __slots__ = (
-        "_abstaining",
-        "_assents",
-        "_catch_ups",
-        "_highest",
-        "_promises",
-        "_refusals",
-        "ballot",
-        "base",
-        "outcome",
-        "value",
-    )
-
     def __init__(self, base: RingValue, ballot: Ballot, value: RingValue, own: Accepted | None) -> None:
         """`own` is the vote of the proposer's own acceptor, which has already promised `ballot` durably."""
         assert ballot.member in base.voters and not succession_fault(base, value)

@@ -47,8 +47,6 @@ NONCE_BYTES: Final = 8
 class RecoveryRound:
     """Collects the other voters' answers about the ring `base`, until they allow an outcome or reveal a newer ring."""
 
-    __slots__ = ("_blank", "_lost", "_others", "_question", "_quiet", "base", "newer", "number", "promised")
-
     def __init__(self, number: int, base: RingValue, nonce: int) -> None:
         """`nonce` is a fresh random integer of `NONCE_BYTES`."""
         self.number = number

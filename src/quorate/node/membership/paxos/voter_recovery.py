@@ -19,6 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.membership.paxos.protocol import RecoveryAnswer, RecoveryQuestion, majority
@@ -34,13 +35,11 @@ WARN_AFTER_MS: Final = 1_000.0
 """A wiped node logs a warning if no member with data has answered after this long. Running members answer sooner."""
 
 
-class VoterRecovery:
+class VoterRecovery(Component):
     """Asks recovery questions while this node has lost its votes, and answers those of other nodes."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._rings = node.rings
+        super().__init__(node)
         self._round: RecoveryRound | None = None
         self._rounds: dict[int, RecoveryRound] = {}
         """The most recent rounds, by nonce."""

@@ -55,7 +55,7 @@ only by a plan, and that hints for a leaving member are delivered to the new rep
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Literal
 
 import msgspec
@@ -139,16 +139,12 @@ def readers_away(placements: JointPlacements, down: Collection[int], quorums: Se
     """
     transition = placements.transition
     assert transition is not None
-    waited_for: dict[int, bool] = {}
-    partitions = worst = 0
-    for pair, count, concerned in _concerned(placements, quorums):
-        away = [number for number in pair[0] if number in down and number not in transition.stopped]
-        missing = len(away) - _readers_max(concerned)
-        if missing > 0:
-            waited_for.update(dict.fromkeys(away, True))
-            partitions += count
-            worst = max(worst, missing)
-    return Waiting("confirmation", tuple(sorted(waited_for)), worst, partitions) if waited_for else None
+
+    def lacking(before: Sequence[int], concerned: list[Quorum]) -> tuple[list[int], int]:
+        away = [number for number in before if number in down and number not in transition.stopped]
+        return away, len(away) - _readers_max(concerned)
+
+    return _confirmations(placements, quorums, lacking)
 
 
 def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]) -> list[int]:
@@ -216,12 +212,32 @@ def _unconfirmed(
     placements: JointPlacements, confirmed: Mapping[int, int], quorums: Sequence[Quorum]
 ) -> Waiting | None:
     """Return the old replicas that must still confirm the current stage's ring, or None if enough have."""
-    waited_for: dict[int, bool] = {}
+    transition = placements.transition
+    assert transition is not None
+
+    def lacking(before: Sequence[int], concerned: list[Quorum]) -> tuple[list[int], int]:
+        living = [number for number in before if number not in transition.stopped]
+        lagging = [number for number in living if confirmed.get(number, 0) < transition.since]
+        if transition.stage == Stage.READ_OLD:
+            needed = max(sources_needed(before, living, quorum) for quorum in concerned)
+            return lagging, needed - (len(living) - len(lagging))
+        return lagging, len(lagging) - _readers_max(concerned)
+
+    return _confirmations(placements, quorums, lacking)
+
+
+def _confirmations(
+    placements: JointPlacements,
+    quorums: Sequence[Quorum],
+    lacking: Callable[[Sequence[int], list[Quorum]], tuple[list[int], int]],
+) -> Waiting | None:
+    """Sum up `lacking`, which says which of a partition's old replicas have not confirmed, and how many more must."""
+    waited_for: set[int] = set()
     partitions = worst = 0
     for pair, count, concerned in _concerned(placements, quorums):
-        lagging, missing = _lagging(placements, pair, confirmed, concerned)
+        lagging, missing = lacking(pair[0], concerned)
         if missing > 0:
-            waited_for.update(dict.fromkeys(lagging, True))
+            waited_for.update(lagging)
             partitions += count
             worst = max(worst, missing)
     return Waiting("confirmation", tuple(sorted(waited_for)), worst, partitions) if waited_for else None
@@ -233,18 +249,3 @@ def _readers_max(quorums: Sequence[Quorum]) -> int:
     R is the smallest among the `quorums` with R + W > N. The others promise no fresh reads, and set no limit.
     """
     return min((quorum.before.r for quorum in quorums if quorum.before.overlaps), default=REPLICAS_MAX + 1) - 1
-
-
-def _lagging(
-    placements: JointPlacements, change: Change, confirmed: Mapping[int, int], quorums: Sequence[Quorum]
-) -> tuple[list[int], int]:
-    """Return the old replicas that have not confirmed the current stage, and how many more confirmations are needed."""
-    transition = placements.transition
-    assert transition is not None
-    before = change[0]
-    living = [number for number in before if number not in transition.stopped]
-    lagging = [number for number in living if confirmed.get(number, 0) < transition.since]
-    if transition.stage == Stage.READ_OLD:
-        needed = max(sources_needed(before, living, quorum) for quorum in quorums)
-        return lagging, needed - (len(living) - len(lagging))
-    return lagging, len(lagging) - _readers_max(quorums)

@@ -24,6 +24,7 @@ from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import NOT_BOOTSTRAPPED
 from quorate.dynamo.ring.schemes import Scheme, sources_awaited
 from quorate.dynamo.ring.transition import Stage
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.current_ring import BOOTSTRAPPED_KEY
 from quorate.node.membership.joint import JointPlacement
@@ -42,19 +43,13 @@ Part = tuple[Scheme, int]
 together."""
 
 
-class PlanBootstrap:
+class PlanBootstrap(Component):
     """The partitions that this node must still fetch or compare for the current plan."""
 
     def __init__(self, node: NodeContext, on_bootstrapped: Callable[[RingRank], None]) -> None:
         """Calls `on_bootstrapped` once all data is copied and that is recorded durably. Its argument identifies the
         ring that began the plan."""
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
-        self._storage = node.storage
-        self._bootstrap = node.bootstrap
+        super().__init__(node)
         self._on_bootstrapped = on_bootstrapped
         self._rank: RingRank = NOT_BOOTSTRAPPED
         """Identifies the current plan by its first ring: (count of `quorate force` changes, ring version)."""
@@ -77,7 +72,10 @@ class PlanBootstrap:
         self._noted = False
         """True once this node has begun to write to disk that its bootstrap for the current plan is complete."""
         self._began_records = self._began_bytes = 0
-        self.bootstrapped = self._load()
+        raw = load_whole(node.ports.engine, BOOTSTRAPPED_KEY)
+        self.bootstrapped: RingRank = (
+            NOT_BOOTSTRAPPED if raw is None else msgspec.msgpack.decode(raw, type=tuple[int, int])
+        )
 
     def start(self) -> None:
         if self.bootstrapped != NOT_BOOTSTRAPPED:
@@ -245,10 +243,6 @@ class PlanBootstrap:
         except StorageError as error:
             self._noted = False
             log.error("could not record the end of the bootstrap: %s", error)
-
-    def _load(self) -> RingRank:
-        raw = load_whole(self._ports.engine, BOOTSTRAPPED_KEY)
-        return NOT_BOOTSTRAPPED if raw is None else msgspec.msgpack.decode(raw, type=tuple[int, int])
 
     # --- for people ---
 

@@ -20,18 +20,19 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
 from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.ranges import COUNT_MAX
-from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.ring.transition import Stage
+from quorate.net.waits import run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.messages import StandingAsk, StandingReply
 from quorate.node.membership.metadata import ClusterMetadata
@@ -70,16 +71,13 @@ CONVERSION_PATIENCE_MS: Final = 5_000.0
 """A change of a bucket's `conflicts` mode is aborted if a member is unreachable for this long."""
 
 
-class PlanDriver:
+class PlanDriver(Component):
     """Checks on one node whether the current plan may advance, and proposes its next stage."""
 
     def __init__(
         self, node: NodeContext, decisions: RingDecisions, gossip: GossipRounds, plan_bootstrap: PlanBootstrap
     ) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
+        super().__init__(node)
         self._decisions = decisions
         self._gossip = gossip
         self._plan_bootstrap = plan_bootstrap
@@ -140,7 +138,7 @@ class PlanDriver:
     def obstacles(self) -> list[str]:
         """Return advice for the operator about the unreachable members that block the current plan."""
         newcomers_are_late = self._plan_age_ms() >= NEWCOMER_PATIENCE_MS
-        return blocked_by(self._view, self._peers, self._rings, self._leavers_away(), newcomers_are_late)
+        return blocked_by(self._node, self._leavers_away(), newcomers_are_late)
 
     def _plan_age_ms(self) -> float:
         """Return how long this node has known of the current plan."""
@@ -211,6 +209,10 @@ class PlanDriver:
         self._soon = self._busy
         self._look()
 
+    def _work(self, step: Coroutine[Any, Any, None]) -> None:
+        self._busy = True
+        run(step, lambda _: self._rest())
+
     def _rest(self) -> None:
         """Mark the driver as idle after asking the members or proposing, and schedule any check that it had to skip."""
         self._busy = False
@@ -225,12 +227,8 @@ class PlanDriver:
         if not away:
             self._all_usable_ms = now_ms
         voters = sorted(self._rings.chain.ring.voters)
-        if (
-            self._view.ring.transition is None
-            or self._ports.number not in voters
-            or self._busy
-            or not self._view.serves
-        ):
+        may_drive = self._view.serves and self._ports.number in voters
+        if self._view.ring.transition is None or self._busy or not may_drive:
             self._may_since_ms = None
             return
         usable = [member for member in voters if self._peers.usable(member)]
@@ -241,9 +239,9 @@ class PlanDriver:
             self._log_obstacles()
             if waiting.what == "connection" and age_ms >= CONNECT_TIMEOUT_MS + rank * RANK_DELAY_MS:
                 why = f"did not connect within {CONNECT_TIMEOUT_MS / 1000:.0f} s. Start it and run `quorate join` again"
-                self._take_back(Stage.CONNECT, list(waiting.members), why)
+                self._work(self._take_back(Stage.CONNECT, list(waiting.members), why))
             elif away and now_ms - self._all_usable_ms >= CONVERSION_PATIENCE_MS + rank * RANK_DELAY_MS:
-                self._take_back(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again")
+                self._work(self._take_back(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again"))
             return
         if self._may_since_ms is None:
             self._may_since_ms = now_ms
@@ -252,8 +250,7 @@ class PlanDriver:
             # Wait for unreachable leaving members before the plan ends and removes them: they may still hold hints.
             return
         if waited_ms >= rank * RANK_DELAY_MS:
-            self._busy = True
-            ask(self._peers, self._view.other_numbers, StandingAsk, STANDING_TIMEOUT_MS, self._asked)
+            self._work(self._advance())
 
     def _log_obstacles(self) -> None:
         """Log the unreachable members that block the plan, once that list has been unchanged for a while."""
@@ -266,17 +263,11 @@ class PlanDriver:
             for obstacle in blocked:
                 log.warning("plan %s waits. %s", self._plan, obstacle)
 
-    def _take_back(self, stage: Stage, missing: list[int], why: str) -> None:
+    async def _take_back(self, stage: Stage, missing: list[int], why: str) -> None:
         """Abort the plan, because it cannot leave `stage` without the `missing` members."""
         plan, names = self._plan, ", ".join(self._peers.names(missing))
-
-        def done(failure: Failure | None) -> None:
-            self._rest()
-            if failure is None:
-                log.warning("plan %s was taken back: %s %s", plan, names, why)
-
-        self._busy = True
-        self._decisions.decide(lambda present: taken_back(_unmoved(present, plan, stage)), done)
+        if await self._decisions.decided(lambda present: taken_back(_unmoved(present, plan, stage))) is None:
+            log.warning("plan %s was taken back: %s %s", plan, names, why)
 
     def _leavers_away(self) -> list[int]:
         """Return the unreachable members that the current plan removes, except those declared permanently lost."""
@@ -284,26 +275,23 @@ class PlanDriver:
         leaving = [] if transition is None else [one for one in transition.leaving if one not in transition.stopped]
         return [number for number in leaving if not self._peers.usable(number)]
 
-    def _asked(self, answers: Answers) -> None:
+    async def _advance(self) -> None:
+        """Ask the members directly, and propose the next stage if their answers allow it."""
+        found = await answers(self._peers, self._view.other_numbers, StandingAsk, STANDING_TIMEOUT_MS)
         transition = self._view.ring.transition
-        barring = [number for number, answer in answers.items() if answer.bootstrapped == BARRED]
+        barring = [number for number, answer in found.items() if answer.bootstrapped == BARRED]
         barring += [self._ports.number] * self._emptied.bars_plan()
         self._barring = tuple(sorted(set(barring) - set(self._view.ring.stopped)))
-        if transition is None or self._barring or self._judge(answers) is not None:
-            self._rest()
+        if transition is None or self._barring or self._judge(found) is not None:
             return
         plan, stage = transition.plan, transition.stage
-        away = [number for number in transition.leaving if number not in answers and number != self._ports.number]
+        away = [number for number in transition.leaving if number not in found and number != self._ports.number]
 
         def advance(present: ClusterMetadata) -> ClusterMetadata:
             return advanced(_unmoved(present, plan, stage), away, self._ports.clock.wall_ms())
 
-        def done(failure: Failure | None) -> None:
-            self._rest()
-            if failure is None:
-                log.info("plan %s: %s", plan, _COMPLETED[stage])
-
-        self._decisions.decide(advance, done)
+        if await self._decisions.decided(advance) is None:
+            log.info("plan %s: %s", plan, _COMPLETED[stage])
 
 
 def _unmoved(present: ClusterMetadata, plan: str, stage: Stage) -> ClusterMetadata:

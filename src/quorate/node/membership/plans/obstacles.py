@@ -12,12 +12,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.waits import pause
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.joint import JointPlacements
 from quorate.node.membership.metadata import ClusterMetadata, quorums
 from quorate.node.membership.paxos.protocol import majority
@@ -31,11 +30,12 @@ CONNECTING_MS: Final = 1_000.0
 LOOK_INTERVAL_MS: Final = 50.0
 
 
-async def no_majority(ports: Ports, peers: Peers, rings: CurrentRing) -> Failure | None:
+async def no_majority(node: NodeContext) -> Failure | None:
     """Wait briefly for a majority of the voters to be connected. Returns a failure with advice if it is not."""
+    ports, peers = node.ports, node.peers
     ends_ms = ports.clock.monotonic_ms() + CONNECTING_MS
     while True:
-        voters = rings.chain.ring.voters
+        voters = node.rings.chain.ring.voters
         away = [number for number in voters if number != ports.number and not peers.connected(number)]
         if len(voters) - len(away) >= majority(voters):
             return None
@@ -45,16 +45,13 @@ async def no_majority(ports: Ports, peers: Peers, rings: CurrentRing) -> Failure
         await pause(ports, LOOK_INTERVAL_MS)
 
 
-def blocked_by(
-    view: NodeView, peers: Peers, rings: CurrentRing, leavers_away: Collection[int], newcomers_are_late: bool
-) -> list[str]:
+def blocked_by(node: NodeContext, leavers_away: Collection[int], newcomers_are_late: bool) -> list[str]:
     """Return advice about the unreachable members that block the current plan: one message for each kind of problem."""
-    transition = view.ring.transition
+    view, peers, transition = node.view, node.peers, node.view.ring.transition
     if transition is None:
         return []
     found = []
-    down = peers.unusable()
-    voters = rings.chain.ring.voters
+    down, voters = peers.unusable(), node.rings.chain.ring.voters
     silent = [number for number in voters if number in down]
     if len(voters) - len(silent) < majority(voters):
         text = "so there is no majority to decide the next stage"

@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
-from quorate.base.failure import Failure
 from quorate.base.members import Member
-from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.ring.transition import Stage
+from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import changing
+from quorate.node.component import Reply
 from quorate.node.context import NodeContext
 from quorate.node.membership.candidates import Candidates
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.driver import PlanDriver
 from quorate.node.membership.regions import tokens_by_member
 from quorate.node.repair.anti_entropy import ranges_text
-from quorate.node.reports.messages import StatusRequest
+from quorate.node.reports.inspection import status_reports
 from quorate.node.store import Admin
 
 STAGE_NAMES: Final = {Stage.CONNECT: "connect", Stage.READ_OLD: "read old", Stage.READ_NEW: "read new"}
@@ -40,8 +39,11 @@ class Progress:
         self._candidates, self._gossip = candidates, gossip
         self._plan_bootstrap, self._plan_driver = plan_bootstrap, plan_driver
 
-    def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with the stage of the current plan, and the progress that each member reports."""
+    def transfers(self, reply: Reply) -> None:
+        run(self.of_plan(), reply)
+
+    async def of_plan(self) -> Admin:
+        """Return the stage of the current plan, and the progress that each member reports."""
         view = self._view
         transition = view.ring.transition
         document: dict[str, Any] = {
@@ -50,8 +52,7 @@ class Progress:
             "plan": transition.plan if transition is not None else None,
         }
         if transition is None:
-            reply(Admin(document))
-            return
+            return Admin(document)
         names = view.names
         waiting = self._plan_driver.waiting()
         blocked = self._plan_driver.obstacles()
@@ -66,21 +67,11 @@ class Progress:
             "waiting": [waiting.text(names)] if waiting is not None else soon,
             "blocked": blocked,
         }
-
-        def done(answers: Answers) -> None:
-            reports = {member: msgspec.json.decode(answer.report) for member, answer in answers.items()}
-            reports[self._ports.number] = {"transfer": self.report()}
-            needy = self._newcomers()
-            document["members"] = [
-                self._row(member, reports.get(member.number), member.number in needy) for member in view.ring.members
-            ]
-            reply(Admin(document))
-
-        timeout_ms = self._ports.options.request_timeout_ms // 2
-        ask(self._peers, view.other_numbers, lambda number: StatusRequest(number, timeout_ms), timeout_ms, done)
-
-    def report(self) -> dict[str, Any]:
-        return self._plan_bootstrap.report()
+        reports = await status_reports(self._peers, view.other_numbers, self._ports.options.request_timeout_ms // 2)
+        reports[self._ports.number] = {"transfer": self._plan_bootstrap.report()}
+        needy = self._newcomers()
+        rows = [self._row(member, reports.get(member.number), member.number in needy) for member in view.ring.members]
+        return Admin({**document, "members": rows})
 
     def _row(self, member: Member, report: dict[str, Any] | None, newcomer: bool) -> dict[str, Any]:
         transition = self._view.ring.transition
@@ -109,7 +100,7 @@ class Progress:
         changes = [change for quorum in self._view.quorums for change in joint.changes(quorum.scheme)]
         return list(dict.fromkeys(number for before, after in changes for number in after if number not in before))
 
-    def members(self, reply: Callable[[Admin | Failure], None]) -> None:
+    def members(self, reply: Reply) -> None:
         """Reply with the members and their state, the candidates, and the former members."""
         ring = self._view.ring
         owned = tokens_by_member(ring)
@@ -117,19 +108,15 @@ class Progress:
         if ring.transition is not None:
             sides |= dict.fromkeys(ring.transition.joining, "joins")
             sides |= dict.fromkeys(ring.transition.leaving, "leaves")
-        reply(
-            Admin(
-                {
-                    "ring_version": ring.version,
-                    "members": [
-                        self._member_row(member, owned[member.number], sides.get(member.number, "stays"))
-                        for member in ring.members
-                    ],
-                    "candidates": self._candidates.rows(),
-                    "departed": [{"number": gone.number, "id": gone.id} for gone in ring.departed],
-                }
-            )
-        )
+        document = {
+            "ring_version": ring.version,
+            "members": [
+                self._member_row(one, owned[one.number], sides.get(one.number, "stays")) for one in ring.members
+            ],
+            "candidates": self._candidates.rows(),
+            "departed": [{"number": gone.number, "id": gone.id} for gone in ring.departed],
+        }
+        reply(Admin(document))
 
     def _member_row(self, member: Member, owns: int, side: str) -> dict[str, Any]:
         facts = self._gossip.facts_of(member.number)

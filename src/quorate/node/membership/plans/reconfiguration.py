@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -21,10 +22,11 @@ from quorate.base.plain_text import shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, side_of
-from quorate.net.waits import run
+from quorate.net.waits import Wait, pause, run
+from quorate.node.component import Component, Reply, run_command
 from quorate.node.context import NodeContext
 from quorate.node.membership.candidates import Candidates, as_member
-from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.metadata import ClusterMetadata, of_value
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.losses import displacement_warnings, loss_warnings, losses
 from quorate.node.membership.plans.obstacles import no_majority, obstructs, removal_of
@@ -42,7 +44,7 @@ from quorate.node.membership.plans.region_changes import check_kept, check_unnam
 from quorate.node.membership.plans.risks import refused_for_good
 from quorate.node.membership.plans.stages import move_member
 from quorate.node.membership.plans.succession import forced, plan_with_copies, started, taken_back
-from quorate.node.membership.reachable_members import Present, find_reachable
+from quorate.node.membership.reachable_members import find_reachable
 from quorate.node.membership.workers import called
 from quorate.node.store import NO_REMEDY, Admin, MembershipChange, Remedy
 from quorate.node.transactions.partial_transactions import Survey, refusal, remedied, remedy_warnings
@@ -50,12 +52,11 @@ from quorate.node.transactions.trace_survey import TraceSurvey
 
 log = logging.getLogger(__name__)
 
-Reply = Callable[[Admin | Failure], None]
 
 MOVE_RETRY_MS: Final = 5_000.0
 
 
-class Reconfiguration:
+class Reconfiguration(Component):
     """Carries out the operator's membership commands on one node."""
 
     def __init__(
@@ -66,10 +67,7 @@ class Reconfiguration:
         progress: Progress,
         survey: TraceSurvey,
     ) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = node.rings
+        super().__init__(node)
         self._decisions = decisions
         self._candidates = candidates
         self._progress = progress
@@ -79,118 +77,81 @@ class Reconfiguration:
 
     def plan(self, change: MembershipChange, reply: Reply) -> None:
         """Reply with what `change` would do, and with anything that would block it. Nothing is changed."""
+        run_command(self._preview(change), reply)
 
-        def go_on(survey: Survey) -> None:
-            try:
-                present = self._view.metadata
-                found, buckets = self._plan(present, change)
-                document = self._document(found, buckets)
-                begun = started(present, found, buckets)
-                remedied(begun, change.remedy)
-                document["blocked"] = obstructs(self._view, self._peers, begun, change)
-                document["blocked"] += refusal(begun, survey, change.remedy)
-                document["warnings"] += [*self._liveness_warnings(change), *remedy_warnings(change.remedy)]
-            except CallerError as error:
-                reply(Failure("caller", str(error)))
-            else:
-                reply(Admin(document))
-
-        self._with_majority(reply, lambda: self._survey_for(change, reply, go_on))
-
-    def _survey_for(self, change: MembershipChange, reply: Reply, go_on: Callable[[Survey], None]) -> None:
-        try:
-            change.check()
-            lost = self._members_meant(change) if change.stopped and change.kind in ("leave", "replace") else []
-        except CallerError as error:
-            reply(Failure("caller", str(error)))
-        else:
-            self._survey.take(lost, change.remedy, go_on)
+    async def _preview(self, change: MembershipChange) -> Admin | Failure:
+        if failure := await no_majority(self._node):
+            return failure
+        survey = await self._survey_for(change)
+        present = self._view.metadata
+        found, buckets = self._plan(present, change)
+        document = self._document(found, buckets)
+        begun = started(present, found, buckets)
+        remedied(begun, change.remedy)
+        document["blocked"] = obstructs(self._view, self._peers, begun, change) + refusal(begun, survey, change.remedy)
+        document["warnings"] += [*self._liveness_warnings(change), *remedy_warnings(change.remedy)]
+        return Admin(document)
 
     def commit(self, change: MembershipChange, plan_id: str, reply: Reply) -> None:
         """Begin the plan for `change`, if it still has the id `plan_id`, and reply with its progress."""
+        run_command(self._commit(change, plan_id), reply)
 
+    async def _commit(self, change: MembershipChange, plan_id: str) -> Admin | Failure:
+        if change.stopped and not change.even_if_running:
+            advice = "Stop it first, or leave out --stopped, and it hands over its data"
+            await self._check_stopped(self._members_meant(change), advice)
+        survey = await self._survey_for(change)
         made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
 
-        def begun(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
+        def begun(present: ClusterMetadata) -> ClusterMetadata:
             # Paxos calls this on every attempt. Cache the plan: on a busy machine, computing it can outlast the peers'
             # timeout.
             if not made or made[0][0] != present:
-                made[:] = [(present, begin(survey, present))]
+                found, buckets = self._plan(present, change)
+                if found.id != plan_id:
+                    transition = present.ring.transition
+                    if transition is not None and transition.plan == plan_id:
+                        raise CallerError(f"plan {plan_id} has begun already")
+                    raise CallerError("the ring has changed since this plan was made. Make a new plan")
+                made[:] = [(present, _checked(started(present, found, buckets), survey, change.remedy))]
             return made[0][1]
 
-        def begin(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
-            found, buckets = self._plan(present, change)
-            if found.id != plan_id:
-                transition = present.ring.transition
-                if transition is not None and transition.plan == plan_id:
-                    raise CallerError(f"plan {plan_id} has begun already")
-                raise CallerError("the ring has changed since this plan was made. Make a new plan")
-            return _checked(started(present, found, buckets), survey, change.remedy)
-
-        def go_on() -> None:
-            self._survey_for(change, reply, lambda survey: self._change(partial(begun, survey), reply))
-
-        if not change.stopped or change.even_if_running:
-            go_on()
-            return
-        try:
-            numbers = self._members_meant(change)
-        except CallerError as error:
-            reply(Failure("caller", str(error)))
-            return
-        advice = "Stop it first, or leave out --stopped, and it hands over its data"
-        self._unless_running(numbers, advice, reply, go_on)
+        return await self._change(begun)
 
     def abort(self, reply: Reply) -> None:
         """Abort the current plan, unless reads have already moved to the new replicas."""
-        self._change(taken_back, reply)
+        run(self._change(taken_back), reply)
 
     def force(self, lost: list[str], reply: Reply, even_if_running: bool = False, remedy: Remedy = NO_REMEDY) -> None:
         """Remove the `lost` members without a majority. Refuses if any of them answers, unless `even_if_running`."""
-        try:
-            numbers = self._lost_members(lost)
-        except CallerError as error:
-            reply(Failure("caller", str(error)))
-            return
+        run_command(self._force(lost, even_if_running, remedy), reply)
 
-        cost: dict[str, Any] = {}
-
-        def make(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
-            after, found = _forced_with_cost(present, numbers, remedy)
-            cost.update(found)
-            return _checked(after, survey, remedy)
-
-        def answer(result: Admin | Failure) -> None:
-            if isinstance(result, Admin) and cost.get("warnings"):
-                result.document.update(cost)
-            reply(result)
-
-        def on_survey(survey: Survey) -> None:
-            self._decisions.force(partial(make, survey), lambda failure: self._told(failure, answer))
-
-        def go_on() -> None:
-            self._survey.take(numbers, remedy, on_survey)
-
-        if even_if_running:
-            go_on()
-        else:
-            self._unless_running(numbers, "Use `quorate leave`, or stop it first", reply, go_on)
+    async def _force(self, lost: list[str], even_if_running: bool, remedy: Remedy) -> Admin | Failure:
+        numbers = self._lost_members(lost)
+        if not even_if_running:
+            await self._check_stopped(numbers, "Use `quorate leave`, or stop it first")
+        survey = await Wait[Survey](partial(self._survey.take, numbers, remedy))
+        after, cost = _forced_with_cost(of_value(self._rings.chain.ring), numbers, remedy)
+        if failure := await self._decisions.force(_checked(after, survey, remedy)):
+            return failure
+        progress = await self._progress.of_plan()
+        return Admin(progress.document | cost) if cost["warnings"] else progress
 
     def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy = NO_REMEDY) -> None:
         """Reply with the data that `force` would lose, and with anything that would block it."""
-        try:
-            numbers = self._lost_members(lost)
-            after, cost = _forced_with_cost(self._view.metadata, numbers, remedy)
-            remedied(after, remedy)
-        except CallerError as error:
-            reply(Failure("caller", str(error)))
-            return
+        run_command(self._preview_force(lost, remedy), reply)
 
-        def on_survey(survey: Survey) -> None:
-            blocked = refusal(after, survey, remedy)
-            reply(Admin({**cost, "blocked": blocked} if blocked else cost))
+    async def _preview_force(self, lost: list[str], remedy: Remedy) -> Admin:
+        numbers = self._lost_members(lost)
+        after, cost = _forced_with_cost(self._view.metadata, numbers, remedy)
+        remedied(after, remedy)
+        blocked = refusal(after, await Wait[Survey](partial(self._survey.take, numbers, remedy)), remedy)
+        return Admin({**cost, "blocked": blocked} if blocked else cost)
 
-        self._survey.take(numbers, remedy, on_survey)
+    def _survey_for(self, change: MembershipChange) -> Wait[Survey]:
+        change.check()
+        lost = self._members_meant(change) if change.stopped and change.kind in ("leave", "replace") else []
+        return Wait(partial(self._survey.take, lost, change.remedy))
 
     def _lost_members(self, lost: list[str]) -> list[int]:
         """Return the member numbers for the names in `lost`. Raises `CallerError` if there are none, or one is this
@@ -202,70 +163,39 @@ class Reconfiguration:
             raise CallerError("name the members that are lost for good")
         return numbers
 
-    def _unless_running(self, numbers: list[int], advice: str, reply: Reply, go_on: Callable[[], None]) -> None:
-        """Call `go_on` if no node can reach any of the members `numbers`. Otherwise reply with an error and
-        `advice`."""
-        names = self._peers.names
-
-        def on_found(present: Present, _tried: int) -> None:
-            if not present:
-                go_on()
-                return
-            listeners = dict.fromkeys(listener for heard in present.values() for listener in heard)
-            running, by = names(list(present)), ", ".join(names(sorted(listeners)))
+    async def _check_stopped(self, numbers: list[int], advice: str) -> None:
+        """Raise `CallerError`, with `advice`, if some node can reach any of the members `numbers`."""
+        present, _ = await find_reachable(self._node, numbers)
+        if present:
+            listeners = sorted({listener for heard in present.values() for listener in heard})
+            running, by = self._peers.names(list(present)), ", ".join(self._peers.names(listeners))
             text = f"{', '.join(running)} {'is' if len(running) == 1 else 'are'} running and answered {by} just now"
-            reply(Failure("caller", f"{text}. {advice}. To continue anyway, add --even-if-running"))
+            raise CallerError(f"{text}. {advice}. To continue anyway, add --even-if-running")
 
-        find_reachable(self._ports, self._view, self._peers, numbers, on_found)
-
-    def announce_address(self, own: Member) -> None:
+    async def announce_address(self, own: Member) -> None:
         """Update this node's addresses in the ring if they have changed, retrying until that is decided."""
-        members = [member for member in self._view.ring.members if member.number == self._ports.number]
-        if not members or not self._view.serves:
-            if self._view.is_member:
-                self._ports.scheduler.call_later(MOVE_RETRY_MS / 10, lambda: self.announce_address(own))
-            return
-        told = members[0]
-        wanted = msgspec.structs.replace(
-            told,
-            peer_address=own.peer_address,
-            client_address=own.client_address,
-            http_address=own.http_address,
-        )
-        if wanted == told:
-            return
-
-        def moved(present: ClusterMetadata) -> ClusterMetadata:
-            return msgspec.structs.replace(present, ring=move_member(present.ring, wanted))
-
-        def done(failure: Failure | None) -> None:
+        while self._view.is_member:
+            if not self._view.serves:
+                await pause(self._ports, MOVE_RETRY_MS / 10)
+                continue
+            told = self._view.ring.member(self._ports.number)
+            wanted = replace(
+                told, peer_address=own.peer_address, client_address=own.client_address, http_address=own.http_address
+            )
+            if wanted == told:
+                return
+            failure = await self._decisions.decided(partial(_moved, wanted))
             if failure is None:
                 log.info("the cluster now uses this node's new address %s", wanted.peer_address)
-            else:
-                log.warning("the cluster has not accepted this node's new address yet: %s", failure.message)
-                self._ports.scheduler.call_later(MOVE_RETRY_MS, lambda: self.announce_address(own))
+                return
+            log.warning("the cluster has not accepted this node's new address yet: %s", failure.message)
+            await pause(self._ports, MOVE_RETRY_MS)
 
-        self._decisions.decide(moved, done)
-
-    def _change(self, change: Callable[[ClusterMetadata], ClusterMetadata], reply: Reply) -> None:
+    async def _change(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Admin | Failure:
         if not self._view.serves:
-            reply(Failure("unavailable", self._rings.why_not_serving))
-            return
-        decide = self._decisions.decide
-        self._with_majority(reply, lambda: decide(change, lambda failure: self._told(failure, reply)))
-
-    def _with_majority(self, reply: Reply, go_on: Callable[[], None]) -> None:
-        """Call `go_on` if a majority of the voters is connected. Otherwise reply with an error that says what to do."""
-        run(
-            no_majority(self._ports, self._peers, self._rings),
-            lambda failure: go_on() if failure is None else reply(failure),
-        )
-
-    def _told(self, failure: Failure | None, reply: Reply) -> None:
-        if failure is not None:
-            reply(failure)
-        else:
-            self._progress.transfers(reply)
+            return Failure("unavailable", self._rings.why_not_serving)
+        failure = await no_majority(self._node) or await self._decisions.decided(change)
+        return failure or await self._progress.of_plan()
 
     # --- plans ---
 
@@ -303,14 +233,10 @@ class Reconfiguration:
             return []
         numbers = self._members_meant(change)
         running = [number for number in numbers if self._peers.usable(number)]
-        if change.stopped:
-            return (
-                [f"{', '.join(self._peers.names(running))}: still running, so --stopped will be refused"]
-                if running
-                else []
-            )
+        if change.stopped and running:
+            return [f"{', '.join(self._peers.names(running))}: still running, so --stopped will be refused"]
         away = [number for number in numbers if number not in running]
-        if not away:
+        if change.stopped or not away:
             return []
         down = self._peers.unusable()
         way_out = "add --stopped" if down == sorted(away) else f"run {removal_of(self._view, down)}"
@@ -388,6 +314,10 @@ class Reconfiguration:
             **({"losses": msgspec.to_builtins(at_risk)} if at_risk else {}),
             **({"consequences": regional} if regional else {}),
         }
+
+
+def _moved(member: Member, present: ClusterMetadata) -> ClusterMetadata:
+    return replace(present, ring=move_member(present.ring, member))
 
 
 def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:

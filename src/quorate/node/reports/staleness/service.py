@@ -24,6 +24,7 @@ from quorate.base.limits import (
 )
 from quorate.dynamo.ring.view import BucketView
 from quorate.net.waits import Wait, pause, run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.reports.region_lag import RegionLag
 from quorate.node.reports.staleness.figures import configurations, links_of, resolution
@@ -40,23 +41,17 @@ _Kind = tuple[int, bool]
 class _Computed:
     """The result of one computation, with its time and inputs."""
 
-    __slots__ = ("at_ms", "measured", "trials")
-
     def __init__(self, at_ms: float, measured: Measured, trials: Trials) -> None:
         self.at_ms = at_ms
         self.measured = measured
         self.trials = trials
 
 
-class Staleness:
+class Staleness(Component):
     """Implements `node.store.Store.staleness`."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
-        self._storage = node.storage
+        super().__init__(node)
         self._region_lag = RegionLag(node)
         self._kept: dict[_Kind, _Computed] = {}
         self._waiting: list[tuple[bytes, Reply]] = []
@@ -77,7 +72,7 @@ class Staleness:
         self._waiting.append((bucket, reply))
         if not self._running:
             self._running = True
-            run(self._work(), lambda done: None)
+            run(self._work())
 
     async def _work(self) -> None:
         while self._waiting:

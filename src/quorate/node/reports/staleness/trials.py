@@ -56,8 +56,6 @@ def lags(
 class LagCounts:
     """Histograms of the lags for one combination of R and W with R + W ≤ N, where reads can be stale."""
 
-    __slots__ = ("by_time", "lags")
-
     def __init__(self) -> None:
         self.by_time = [0] * (len(TIMES_MS) + 1)
         """A histogram of the lags with `TIMES_MS` as its upper bounds. The last entry counts the lags above all of
