@@ -11,7 +11,7 @@ _BUCKET_BYTES_SHOWN = 128
 
 
 class Need(Enum):
-    """The right that a call needs. `api.resp.rights` and `api.http.rights` list them."""
+    """The right that a call needs. `api.resp.rights` and `api.http.routes` list them."""
 
     NOTHING = auto()
     """Any user may make the call."""

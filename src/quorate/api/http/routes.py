@@ -1,6 +1,6 @@
 """Declares every route of the HTTP interface. The same declarations route requests and generate the OpenAPI document.
 
-To add a route, write a handler, and add entries here and in `rights`. Responses that any route can give are in
+To add a route, write a handler, and add entries to `ROUTES` and `NEEDS`. Responses that any route can give are in
 `COMMON`.
 """
 
@@ -30,6 +30,7 @@ from quorate.api.http.handlers import (
 from quorate.api.http.handlers import operator_actions as actions
 from quorate.api.http.problems import ProblemDocument
 from quorate.api.http.routing import Answer, Body, Route
+from quorate.data.rights import Need
 from quorate.node.indexes.queries import IndexesDocument
 from quorate.node.reports import documents as reports
 from quorate.node.reports.activity import HistoryDocument, TopDocument
@@ -322,3 +323,26 @@ ROUTES: tuple[Route, ...] = (
     Route("GET", "/openapi.json", "openapi", "This document.", _get_openapi,
           (Answer(200, "An OpenAPI 3.1 document.", dict),), group="health"),
 )  # fmt: skip
+
+NEEDS: dict[str, Need] = {
+    **dict.fromkeys(("getValue", "getCell", "listKeys", "getRange", "getBucket", "getWhere"), Need.READ),
+    **dict.fromkeys(("putValue", "deleteValue", "putCell", "deleteCell", "addToCell", "addToValue"), Need.WRITE),
+    **dict.fromkeys(("listEntries", "getEntry"), Need.READ),
+    "editEntry": Need.WRITE,
+    **dict.fromkeys(("listIndexes", "queryIndex", "getChanges"), Need.READ),
+    **dict.fromkeys(("putIndex", "deleteIndex", "putFeed", "deleteFeed"), Need.ACTION),
+    "transact": Need.WRITE,  # Its handler also checks the buckets that the body names.
+    **dict.fromkeys(("listBuckets", "findEntries"), Need.NOTHING),  # They list only what the user may read.
+    "runCommands": Need.NOTHING,  # The Redis server checks each command.
+    **dict.fromkeys(("getDefaults", "getRing", "metrics", "openapi"), Need.NOTHING),
+    # The page gets its data from other routes.
+    **dict.fromkeys(("root", "ui", "dashboard", "dashboardFile"), Need.NOTHING),
+    **dict.fromkeys(("getCluster", "getStaleness", "getMembers", "getTransfers", "getHints"), Need.ADMIN),
+    **dict.fromkeys(("getRepair", "getLocal", "getTop", "getHistory"), Need.ADMIN),
+    **dict.fromkeys(("putBucket", "deleteBucket", "putDefaults", "actLocally"), Need.ACTION),
+    **dict.fromkeys(("join", "leave", "replace", "weight", "relocate", "repair", "abort", "force"), Need.ACTION),
+}
+"""The required right, by the route's name. `READ` and `WRITE` refer to the bucket in the route's path.
+
+A route that is missing here requires an admin, and fails a test. The right is checked before the handler runs, so a
+refusal reveals nothing about what a bucket holds."""

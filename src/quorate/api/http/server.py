@@ -27,8 +27,7 @@ from quorate.api.http.guard import credentials_in, login_problem
 from quorate.api.http.handlers.conditions import refuse_ignored_fields
 from quorate.api.http.parameters import Parameter, parse_query, unescape
 from quorate.api.http.problems import Problem
-from quorate.api.http.rights import NEEDS
-from quorate.api.http.routes import ROUTES
+from quorate.api.http.routes import NEEDS, ROUTES
 from quorate.api.http.routing import Compiled, Route, Router
 from quorate.api.logins import NOBODY, Login, Outcome, Refusal
 from quorate.base import limits

@@ -30,7 +30,6 @@ _PROBE_COST: Final = 8
 """Looking one member up costs about as much as reading this many in order."""
 _COUNTED_PER_STEP: Final = 256
 _KEYS_PER_STEP: Final = 8
-_TOO_LARGE: Final = f"the collections take more than {COMMAND_BYTES_MAX} bytes; name fewer"
 
 
 class Operator(Enum):
@@ -129,7 +128,7 @@ async def _probed(
             parts[key].append(await _also_in(session, found[key], members, part))
             size_bytes += layout.size_of(parts[key][-1])
             if size_bytes > COMMAND_BYTES_MAX:
-                raise CallerError(_TOO_LARGE)
+                raise CallerError(elements.TOO_LARGE)
             await session.pause()
     return parts
 
@@ -151,7 +150,7 @@ def _count(found: GetResult) -> int:
 
 def _check_size(results: Sequence[GetResult]) -> None:
     if sum([size_of(found) + paged_reads.size_in_pages(found) for found in results]) > COMMAND_BYTES_MAX:
-        raise CallerError(_TOO_LARGE)
+        raise CallerError(elements.TOO_LARGE)
 
 
 async def store(

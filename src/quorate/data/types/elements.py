@@ -37,6 +37,7 @@ from quorate.storage.element_types import Elements, ElementValue
 T = TypeVar("T")
 
 WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the wrong kind of value")
+TOO_LARGE: Final = f"the collections take more than {COMMAND_BYTES_MAX} bytes; name fewer"
 
 Member = tuple[bytes, ElementValue]
 """A member and its value."""
@@ -93,7 +94,7 @@ async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[G
         more_bytes = size_of(found) - (size_of(results[key]) if key in results else 0)
         total_bytes += more_bytes
         if total_bytes > COMMAND_BYTES_MAX:
-            raise CallerError(f"the collections take more than {COMMAND_BYTES_MAX} bytes; name fewer")
+            raise CallerError(TOO_LARGE)
         session.hold(more_bytes)
         results[key] = found
 
@@ -101,15 +102,6 @@ async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[G
     for found in results.values():
         check_type(found, kinds)
     return [results[key] for key in keys]
-
-
-async def read_all(session: Session, keys: Sequence[Key], kind: bytes) -> list[Elements]:
-    """Read several whole collections of a type that is never paged."""
-    return [() if one.collection is None else one.collection.elements for one in await get_all(session, keys, kind)]
-
-
-async def count(session: Session, key: Key, kind: bytes) -> int:
-    return await look(session, key, kind, len)
 
 
 async def named(

@@ -10,9 +10,9 @@ from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.crdt.changes import RAISE, Change
 from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
-from quorate.storage.element_types import Elements
 
 
 async def add(session: Session, key: Key, elements: list[bytes]) -> bool:
@@ -23,14 +23,14 @@ async def add(session: Session, key: Key, elements: list[bytes]) -> bool:
 
 async def count(session: Session, keys: Sequence[Key]) -> int:
     """Estimate the number of distinct elements in the union of these keys."""
-    return estimate(_merged(await elements.read_all(session, keys, HYPERLOGLOG)))
+    return estimate(_merged(await elements.get_all(session, keys, HYPERLOGLOG)))
 
 
 async def merge(session: Session, target: Key, sources: Sequence[Key]) -> None:
     keys = [target, *sources]
 
     async def store(session: Session) -> None:
-        found = await elements.read_all(session, keys, HYPERLOGLOG)
+        found = await elements.get_all(session, keys, HYPERLOGLOG)
         # Writing the target's own elements again would undo a concurrent DEL.
         await _raise(session, target, _merged([one for key, one in zip(keys, found, strict=True) if key != target]))
 
@@ -41,6 +41,6 @@ async def _raise(session: Session, key: Key, registers: bytes) -> bool:
     return 1 in await elements.change(session, key, [Change(RAISE, HYPERLOGLOG, registers)])
 
 
-def _merged(found: list[Elements]) -> bytes:
-    sketches = [value_of(one) for one in found if one]
+def _merged(found: list[GetResult]) -> bytes:
+    sketches = [value_of(one.collection.elements) for one in found if one.collection is not None]  # Never paged.
     return greatest_bytes([bytes(REGISTERS), *[sketch for sketch in sketches if isinstance(sketch, bytes)]])

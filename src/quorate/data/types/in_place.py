@@ -174,5 +174,5 @@ async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit
     outcomes = await elements.change(session, key, changes)
     if expires and edit.size and outcomes[-1] != CHANGED:  # The key may have expired since the read.
         session.progress = "the result is stored, but its size is not known"
-        return await elements.count(session, key, kind)
+        return await elements.look(session, key, kind, len)
     return edit.size

@@ -130,7 +130,8 @@ class Moved(NamedTuple):
         return await persistently(session, [self.taken.key, self.target], self._move_back)
 
     async def _move_back(self, session: Session) -> None:
-        if await _has(session, self.target, self.place, self.value):
+        there = await elements.look(session, self.target, LIST, lambda members: members.named(self.place))
+        if any(element.value == self.value for element in there):
             await elements.change(session, self.target, [Change(REMOVE, self.place)])
             await self.taken.restore(session)
 
@@ -154,7 +155,7 @@ async def take(
             entries = await sorted_sets.pop(inside, key, count, last)
             return _of_members(inside, key, kind, last)._replace(entries=entries) if entries else None
         expiry_ms = (await inside.get(key)).own_expiry_ms if will_undo else -1
-        found = await _end(inside, key, count, last)
+        found, _ = await lists.read_end(inside, key, count, not last)
         if found:
             await elements.change(inside, key, [Change(REMOVE, element.name) for element in found])
         return _of_list(key, last, found, expiry_ms) if found else None
@@ -165,12 +166,13 @@ async def take(
 
 async def move(session: Session, source: Key, target: Key, from_last: bool, to_last: bool) -> Moved | None:
     """Move one element between two lists, and return what is needed to undo that. It must run in a transaction."""
-    found = await _end(session, source, 1, from_last)
+    found, _ = await lists.read_end(session, source, 1, not from_last)
     if not found:
         return None
     taken = _of_list(source, from_last, found, (await session.get(source)).own_expiry_ms)
     await lists.move(session, source, target, not from_last, not to_last)
-    return Moved(taken, target, (await _end(session, target, 1, to_last))[0].name)
+    pushed, _ = await lists.read_end(session, target, 1, not to_last)
+    return Moved(taken, target, pushed[0].name)
 
 
 def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
@@ -182,17 +184,6 @@ def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
 
 def _of_list(key: Key, last: bool, found: Sequence[Element], expiry_ms: int) -> Popped:
     return Popped(key, LIST, last, expiry_ms, [cast(bytes, element.value) for element in found], found)
-
-
-async def _end(session: Session, key: Key, count: int, last: bool) -> Sequence[Element]:
-    """Return up to `count` elements of a list, from one end inwards."""
-    return (await lists.read_end(session, key, count, not last))[0]
-
-
-async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
-    return any(
-        element.value == value for element in await elements.look(session, key, LIST, lambda found: found.named(place))
-    )
 
 
 async def persistently(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:

@@ -35,8 +35,7 @@ from quorate.node.crdt.changes import (
     Change,
 )
 from quorate.node.crdt.elements import SET, SORTED_SET, amount_in, amounts_in, score_in, score_of, value_of
-from quorate.node.crdt.rescoring import Aggregate as Aggregate  # noqa: PLC0414
-from quorate.node.crdt.rescoring import total as total  # noqa: PLC0414
+from quorate.node.crdt.rescoring import Aggregate, total
 from quorate.node.crdt.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
 from quorate.node.pages.layout import SCORE_BYTES
 from quorate.node.pages.members import Members, PagedMembers

@@ -6,8 +6,7 @@ import logging
 
 import pytest
 
-from quorate.api.http.rights import NEEDS
-from quorate.api.http.routes import ROUTES
+from quorate.api.http.routes import NEEDS, ROUTES
 from quorate.api.logins import FREE_FAILURES
 from quorate.data.rights import Need
 from quorate.node.users.users import User
@@ -19,7 +18,7 @@ JSON = "application/json"
 
 def test_every_call_has_a_declared_right() -> None:
     names = {route.name for route in ROUTES if not route.open}
-    assert names - set(NEEDS) == set(), "declare in api/http/rights.py what these calls need"
+    assert names - set(NEEDS) == set(), "declare in api/http/routes.py what these calls need"
     assert set(NEEDS) - names == set(), "there are no such calls"
     unchecked = [route.name for route in ROUTES if NEEDS.get(route.name) is Need.NOTHING and route.changes]
     assert unchecked == ["runCommands"], "only this call has its rights checked elsewhere (test_commands.py)"

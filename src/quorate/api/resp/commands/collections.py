@@ -25,7 +25,7 @@ _PATTERN_BYTES_MAX: Final = 1024
 
 def counting(kind: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        return replies.integer(await elements.count(call, call.key(arguments[1]), kind))
+        return replies.integer(await elements.look(call, call.key(arguments[1]), kind, len))
 
     return run
 

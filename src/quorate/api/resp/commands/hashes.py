@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from math import ceil
 from typing import Any, Final
 
@@ -51,12 +52,9 @@ async def hsetnx(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await hashes.assign_if_absent(call, call.key(arguments[1]), arguments[2], arguments[3]))
 
 
-def _add(parse: Callable[[bytes], float]) -> DataCommand:
-    async def run(call: Call, arguments: list[bytes]) -> bytes:
-        total = await hashes.add(call, call.key(arguments[1]), arguments[2], parse(arguments[3]))
-        return replies.encode(total, call.resp3)
-
-    return run
+async def hincrby(call: Call, arguments: list[bytes], parse: Callable[[bytes], float] = integer_amount) -> bytes:
+    total = await hashes.add(call, call.key(arguments[1]), arguments[2], parse(arguments[3]))
+    return replies.encode(total, call.resp3)
 
 
 async def hget(call: Call, arguments: list[bytes]) -> bytes:
@@ -220,6 +218,7 @@ async def hsetex(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(bool(await hashes.edit(call, call.key(arguments[1]), names, editor)))
 
 
+_hincrbyfloat: Final = partial(hincrby, parse=float_amount)
 _hrandfield: Final = sampling(HASH, b"WITHVALUES", replies.optional)
 _hscan: Final = scanning(HASH, replies.optional)
 
@@ -238,8 +237,8 @@ COMMANDS = [
     on_key("hexists", containing(HASH), 3, 3, "Whether a hash has a field", READ, _GROUP),
     on_key("hstrlen", hstrlen, 3, 3, "The size of a field's value in bytes", READ, _GROUP),
     on_key("hdel", removing(HASH), 3, VERY_MANY, "Remove fields of a hash", WRITE, _GROUP),
-    on_key("hincrby", _add(integer_amount), 4, 4, "Add to the number in a field", WRITE, _GROUP),
-    on_key("hincrbyfloat", _add(float_amount), 4, 4, "Add a fraction to the number in a field", WRITE, _GROUP),
+    on_key("hincrby", hincrby, 4, 4, "Add to the number in a field", WRITE, _GROUP),
+    on_key("hincrbyfloat", _hincrbyfloat, 4, 4, "Add a fraction to the number in a field", WRITE, _GROUP),
     on_key("hrandfield", _hrandfield, 2, ANY_NUMBER, "Random fields of a hash", READ, _GROUP),
     on_key("hscan", _hscan, 3, ANY_NUMBER, "A page of a hash's fields, with their values", READ, _GROUP),
     on_key("hexpire", _expire(b"EX"), 6, ANY_NUMBER, "Set the TTL of fields in seconds", WRITE, _GROUP),

@@ -25,6 +25,7 @@ from quorate.data.types import sorted_sets
 from quorate.data.types.algebra import Operator
 from quorate.node.crdt.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.node.crdt.elements import SORTED_SET
+from quorate.node.crdt.rescoring import Aggregate, total
 from quorate.node.crdt.sorted_sets import Entry, Place
 
 _GROUP: Final = "sorted-set"
@@ -42,9 +43,9 @@ _BY_NAME: Final = b"BYLEX"
 _LIMIT: Final = b"LIMIT"
 _REVERSE: Final = b"REV"
 _WITH_SCORES: Final = b"WITHSCORES"
+_AGGREGATES: Final[dict[bytes, Aggregate]] = {b"SUM": total, b"MIN": min, b"MAX": max}
 
 Names = tuple[bytes, ...]
-_AGGREGATES: Final[dict[bytes, sorted_sets.Aggregate]] = {b"SUM": sorted_sets.total, b"MIN": min, b"MAX": max}
 
 
 def parse_score(text: bytes, problem: str = "value is not a valid float") -> float:

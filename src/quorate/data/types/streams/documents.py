@@ -80,7 +80,7 @@ def elements_of(document: Any) -> Divided[Iterator[tuple[bytes, ElementValue]]]:
     `CallerError`."""
     stream = Stream(Members(), 0)
     try:
-        for count, _ in enumerate(_bootstrap(stream, msgspec.convert(document, _Stream)), 1):
+        for count, _ in enumerate(_fill(stream, msgspec.convert(document, _Stream)), 1):
             if not count % _PER_STEP:
                 yield
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
@@ -88,7 +88,7 @@ def elements_of(document: Any) -> Divided[Iterator[tuple[bytes, ElementValue]]]:
     return ((change.name[1:], change.value) for change in stream.changes() if change.value is not None)
 
 
-def _bootstrap(stream: Stream, given: _Stream) -> Iterator[None]:
+def _fill(stream: Stream, given: _Stream) -> Iterator[None]:
     """Fill `stream` from a document, and yield after each entry, group, consumer and pending entry."""
     last = 0
     for text, fields in given.entries:

@@ -41,8 +41,7 @@ VISITS_PER_STEP: Final = 256
 """How many entries a command processes before it lets other requests run."""
 INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 _ID_BYTES: Final = 16
-_CONSUMER, _ENTRY, _GROUP, _HEAD, _OWNED, _PENDING = [STREAM + role for role in (b"c", b"e", b"g", b"h", b"o", b"p")]
-HEAD: Final = _HEAD
+_CONSUMER, _ENTRY, _GROUP, HEAD, _OWNED, _PENDING = [STREAM + role for role in (b"c", b"e", b"g", b"h", b"o", b"p")]
 ENTRIES: Final = (_ENTRY, STREAM + b"f")
 """The stored names of all entries lie between these two."""
 _CHUNK: Final = 256
@@ -113,11 +112,11 @@ class Stream:
     # The head and the entries.
 
     def head(self) -> Head:
-        found = self._get(_HEAD)
+        found = self._get(HEAD)
         return Head() if found is None else Head(_id(found[0]), _id(found[1]), found[2])
 
     def set_head(self, head: Head) -> None:
-        self._set(_HEAD, (_packed(head.last), _packed(head.deleted_max), head.added))
+        self._set(HEAD, (_packed(head.last), _packed(head.deleted_max), head.added))
 
     def length(self, last: Id = ID_MAX) -> int:
         """Count the entries up to and including the id `last`."""
@@ -156,7 +155,7 @@ class Stream:
         return None if found is None else Group(_id(found[0]), found[1])
 
     def groups(self) -> list[tuple[bytes, Group]]:
-        found = [(element.name[len(_GROUP) :], _value(element)) for element in self._members.between(_GROUP, _HEAD)]
+        found = [(element.name[len(_GROUP) :], _value(element)) for element in self._members.between(_GROUP, HEAD)]
         return [(name, Group(_id(value[0]), value[1])) for name, value in found]
 
     def set_group(self, name: bytes, group: Group | None) -> None:
