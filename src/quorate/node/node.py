@@ -257,7 +257,6 @@ class Node:
     def on_introduced(self, member: int) -> None:
         """Mark `member` as connected. Called after the handshake, once both nodes have described their stores."""
         self.peers.on_connected(member)
-        self.groups.on_connected()
         self.readiness.on_introduced(member)
         self.ring_service.on_connected()
         self.handoff.wake(member)

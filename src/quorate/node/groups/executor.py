@@ -45,7 +45,6 @@ class Job:
         self.pages: PageSet | None = None
         """The pages that were prepared in steps for the first request, a large write."""
         self.precomputations = 0
-        self.loaded: set[bytes] = set()
         self.is_paused = False
         self.awaits_former_group = False
 
@@ -126,7 +125,7 @@ class Executor:
     def _run(self, leader: Leader, job: Job, batch: list[WaitingRequest]) -> bool:
         node, key = self._node, job.key
         held = latest_record(self._registers, leader.tail, leader, key)
-        if self._must_load(leader, job, key, held):
+        if self._must_load(leader, key, held):
             self._load(job, [key])
             return False
         write = self._begin(key, held, [one.request for one in batch], job.pages)
@@ -161,7 +160,7 @@ class Executor:
         if not all(may_commit_together(node, self._live_buckets, key) and self._serves(leader, key) for key in keys):
             keys, refusal = keys[:1], NEEDS_INTENTS
         found = {key: latest_record(self._registers, leader.tail, leader, key) for key in keys}
-        if unloaded := [key for key, held in found.items() if self._must_load(leader, job, key, held)]:
+        if unloaded := [key for key, held in found.items() if self._must_load(leader, key, held)]:
             self._load(job, unloaded)
             return False
         writes = [self._begin(key, held, [others.get(key, request)], None) for key, held in found.items()]
@@ -204,17 +203,12 @@ class Executor:
 
     # --- records ---
 
-    def _must_load(self, leader: Leader, job: Job, key: bytes, held: Held) -> bool:
+    def _must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
         """True unless `held` is known to be the key's latest record.
 
         A record from before the group may be one of several that were never decided, so it is loaded in any case.
-        So is an absent key while a voter is out of reach, because a restore may have written it past this leader.
         """
-        if key in leader.records or key in leader.tail.recent:
-            return False
-        if held.register is None and key not in job.loaded and not leader.reaches_all():
-            return True
-        if self._loads.is_loaded(key):
+        if key in leader.records or key in leader.tail.recent or self._loads.is_loaded(key):
             return False
         if held.register is not None and not is_group_ballot(held.ballot):
             return True
@@ -230,7 +224,6 @@ class Executor:
             node.ports.scheduler.call_soon(partial(self._resume, job))
 
         version = node.view.version
-        job.loaded.update(keys)
         left_ms = max([one.ends_ms for one in job.requests]) - node.ports.clock.monotonic_ms()
         self._loads.load(keys, max(1, int(left_ms)), on_loaded)
 

@@ -148,10 +148,6 @@ class Leader:
         peers = self._node.peers
         return 1 + sum([peers.connected(follower.number) for follower in self._followers]) >= self.majority
 
-    def reaches_all(self) -> bool:
-        peers = self._node.peers
-        return all(peers.connected(follower.number) for follower in self._followers)
-
     # --- the next entry ---
 
     @property

@@ -4,11 +4,15 @@ Any node takes any request. A follower relays what it is sent to its leader. If 
 the voter that is waiting for it takes over. The client's node may repeat a write there (`node.consensus.completions`).
 
 A get needs no leader if a majority stores the same record, and none of them has a later one in its tail.
+
+A get with r=n makes the leader load the key, whatever it has stored. A restore uses that for a record that has missed a
+voter: the leader appends a restored record to the tail when it first reads it, so every later leader knows it too.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from quorate.base.failure import Code, Failure
@@ -51,7 +55,12 @@ class GroupPath(ConsensusPath):
     # --- gets ---
 
     def _coordinate_get(self, get: Get) -> None:
-        if get.is_forwarded or get.placement.sides or self.node.storage.tails.has_key(get.key):
+        if (
+            get.is_forwarded
+            or get.placement.sides
+            or self.node.storage.tails.has_key(get.key)
+            or get.request.r == get.bucket.n
+        ):
             self._read_at_leader(get)
         else:
             super()._coordinate_get(get)
@@ -71,15 +80,27 @@ class GroupPath(ConsensusPath):
 
     def _read_at_leader(self, get: Get) -> None:
         if self.groups.leads(get.placement, get.key, get.is_forwarded):
-            self.node.queues.do(get.key, get.request, get.r, get.timeout_ms, get.reply)
+            self._queue_get(get)
         else:
             self._forward_get(get)
 
     def _get_as_fallback(self, get: Get) -> None:
         if self.groups.take_over(get.placement):
-            self.node.queues.do(get.key, get.request, get.r, get.timeout_ms, get.reply)
+            self._queue_get(get)
         else:
             get.reply(self.load.get_failed(self._unreachable(get.placement)))
+
+    def _queue_get(self, get: Get) -> None:
+        if get.request.r == get.bucket.n:
+            self.groups.loads.load([get.key], get.timeout_ms, partial(self._on_loaded, get, self.view.version))
+        else:
+            self.node.queues.do(get.key, get.request, get.r, get.timeout_ms, get.reply)
+
+    def _on_loaded(self, get: Get, version: int, missing: list[int]) -> None:
+        if missing and self.view.version == version:  # Under a new ring, the leader loads every key anyway.
+            get.reply(self.load.get_failed(self._unreachable(get.placement)))
+        else:
+            self.node.queues.do(get.key, get.request, get.r, get.timeout_ms, get.reply)
 
     def _unreachable(self, placement: Placement) -> Failure:
         missing = [voter for voter in placement.read_replicas if not self.peers.usable(voter)]

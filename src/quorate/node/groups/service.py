@@ -317,9 +317,6 @@ class Groups:
     def start(self) -> None:
         self._look_soon()
 
-    def on_connected(self) -> None:
-        self.loads.forget()  # A restore writes past the leader, which may have missed that meanwhile.
-
     def on_disconnected(self, member: int) -> None:
         for group in list(self.groups.values()):
             if group.leader is not None and not group.leader.is_connected():

@@ -294,7 +294,7 @@ class Restoring:
         not_new = {key for keys in found.values() for key in keys}
         stored: list[bool] = []
         for (_, placement), group in groups.items():
-            stored += [self._is_stored(group[0], list(found))] * len(group)
+            stored += [group[0].is_on_enough(list(found))] * len(group)
             is_missed = not all(member in found for member in placement.write_replicas)
             for write in group:
                 write.is_missed, write.is_new = is_missed, not is_missed and write.key not in not_new
@@ -319,9 +319,9 @@ class Restoring:
         """Read the restored keys back, and count how many have each `node.restore.restored_keys.Outcome`."""
         now_ms = self._ports.clock.wall_ms
         began_ms = now_ms()
-        live = [write for write in writes if lives(write.record, began_ms)]
-        unread = [write for write in live if not write.is_new]
-        outcomes: Counter[str] = Counter(tombstones=len(writes) - len(live), restored=len(live) - len(unread))
+        live = {write for write in writes if lives(write.record, began_ms)}
+        unread = [write for write in writes if (write in live and not write.is_new) or self._may_miss_leader(write)]
+        outcomes: Counter[str] = Counter(tombstones=len(writes) - len(live), restored=len(live.difference(unread)))
         failures = 0
         while unread:
             await self._load.transfers.step()
@@ -331,7 +331,7 @@ class Restoring:
                 if isinstance(found, Failure):
                     failure = found
                     unread.append(write)
-                else:
+                elif write in live:
                     outcomes[outcome_of(write.record, found, now_ms())] += 1
             failures = 0 if failure is None else failures + 1
             if failure is not None and failures >= READ_ATTEMPTS_MAX:
@@ -341,8 +341,14 @@ class Restoring:
 
     def _read(self, write: _Restored) -> Wait[GetResult | Failure]:
         properties = write.bucket.properties
-        request = GetRequest(*write.name, r=max(properties.r, properties.n - properties.w + 1))
-        return Wait(lambda resume: self._node.get(request, resume))
+        r = write.bucket.n if self._may_miss_leader(write) else max(properties.r, properties.n - properties.w + 1)
+        return Wait(lambda resume: self._node.get(GetRequest(*write.name, r=r), resume))
+
+    def _may_miss_leader(self, write: _Restored) -> bool:
+        """True if a `conflicts=none` record must be confirmed by its group's leader (`node.groups.path`)."""
+        view = self._view
+        is_in_group = write.bucket.serialised and view.level >= GROUPS_LEVEL
+        return write.is_missed and is_in_group and view.bucket_epochs.is_live(write.name[0])
 
     async def _stored(self, write: _Restored) -> bool:
         """Send the record to all its replicas. True if enough of them have stored it."""
@@ -353,13 +359,9 @@ class Restoring:
         local: list[Wait[Any]] = [self._streamer.store_here(key, body, bucket)] if placement.stores else []
         *here, stored_by = await together([*local, sent])
         self._cross_region.send(key, body, bucket.flags, placement)
-        return self._is_stored(write, [*stored_by, self._ports.number] if any(here) else stored_by)
-
-    def _is_stored(self, write: _Restored, members: Sequence[int]) -> bool:
-        """True if `members` are enough. A `conflicts=none` key needs each usable replica, as any may be its leader."""
-        missed = [member for member in write.placement.write_replicas if member not in members]
-        may_miss_leader = write.bucket.serialised and self._view.level >= GROUPS_LEVEL
-        return write.is_on_enough(members) and not (may_miss_leader and any(map(self._peers.usable, missed)))
+        members = [*stored_by, self._ports.number] if any(here) else stored_by
+        write.is_missed = not all(member in members for member in placement.write_replicas)
+        return write.is_on_enough(members)
 
     def _serves(self) -> bool:
         return not self._read_only_mode.reason and self._view.serves

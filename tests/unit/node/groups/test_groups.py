@@ -8,6 +8,7 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.base.failure import Failure
+from quorate.base.keyspace import storage_key
 from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
 from quorate.compat.per_key.messages import RegisterAccept
@@ -238,6 +239,26 @@ def test_a_leader_sees_a_restore_that_it_has_missed(heals):
         cluster.heal()
         cluster.world.run(5)
     assert cluster.client(1).call("INCR", "b:n") == 101
+
+
+@pytest.mark.parametrize("missed", [0, 1], ids=["the leader", "its successor"])
+def test_a_restore_through_a_node_that_is_no_voter_reaches_every_leader(missed):
+    cluster, backed_up = GroupCluster(4), GroupCluster()
+    backed_up.client(1).call("SET", "b:n", 100)
+    backed_up.world.run(500)
+    voters, (outsider,) = cluster.preference_list(b"n")
+    assert cluster.client(voters[0]).call("EXPIRE", "b:n", 5) == 0
+    cluster.cut(outsider, voters[missed])
+    cluster.nodes[voters[missed]].bootstrap.wake()
+    key = storage_key(cluster.nodes[1].coordinator.place(cluster.bucket_view(), b"b", b"n")[0], b"b", b"n")
+    loads = cluster.nodes[voters[missed]].groups.loads
+    cluster.run_until(lambda: loads.is_complete(key, cluster.bucket_view().scheme), 120_000)
+    cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
+    records = [record for record in records_of(backed_up) if record[1] == b"n"]
+    assert restore(cluster, records, outsider).document["restored"] == 1
+    if missed:
+        cluster.kill(voters[0])
+    assert cluster.client(voters[missed]).call("INCR", "b:n") == 101
 
 
 def test_a_voter_that_lacks_its_tail_counts_in_no_read():
