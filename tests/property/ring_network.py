@@ -189,7 +189,7 @@ class Node:
             news = chain.news_for(message.ring)
             if news is not None:
                 self.send(sender, rc.Announcement(news))
-            elif chain.behind(message.ring):
+            elif message.ring.position > chain.ring.position:
                 self.send(sender, Known(chain.confirmed.id))
         elif self.proposer is not None:
             for to, question in self.proposer.on_reply(sender, message):

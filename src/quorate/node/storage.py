@@ -28,7 +28,7 @@ from quorate.node.repair.hint_store import NodeHintStore
 from quorate.node.retries.deduplication import has_list
 from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.node.retries.recent_operations import RecentOperations
-from quorate.node.tombstones.stamp_store import StampStore
+from quorate.node.tombstones.stamp_store import load_stamps
 from quorate.node.transactions.emptied_note import EmptiedNote
 from quorate.node.transactions.withheld import Withheld
 from quorate.node.values import NodeValues
@@ -49,7 +49,7 @@ class NodeStorage(Storage):
         self._node_view, self._number = view, ports.number
         super().__init__(ports, read_only_mode, view, background, on_failure)
         engine = ports.engine
-        self.stamps = StampStore(engine, self.commits)
+        self.stamps = load_stamps(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)
         self.registers = RegisterStore(

@@ -10,15 +10,15 @@ from quorate.base.ports import Engine, Space
 _CHECK_BYTES = 8
 
 
-def sealed(document: bytes) -> bytes:
-    """`document` with its checksum, ready to be stored."""
-    return xxhash.xxh3_64_digest(document) + document
+def sealed(document: bytes, key: bytes = b"") -> bytes:
+    """`document` with its checksum, ready to be stored. The checksum also covers `key`, if one is given."""
+    return xxhash.xxh3_64_digest(key + document) + document
 
 
-def opened(stored: bytes) -> bytes | None:
+def opened(stored: bytes, key: bytes = b"") -> bytes | None:
     """The document in `stored`, or None if its checksum does not match."""
     document = stored[_CHECK_BYTES:]
-    return document if sealed(document) == stored else None
+    return document if sealed(document, key) == stored else None
 
 
 def load_whole(engine: Engine, key: bytes) -> bytes | None:

@@ -113,27 +113,25 @@ class FailureDetector:
         state = self._peers[peer] = _Peer(now_ms)
         state.connected = True
         state.reason = ""
-        self.suspects.pop(peer, None)
-        self.slow.pop(peer, None)
-        self._silence.forget(peer)
+        self._drop_opinions(peer)
 
     def on_disconnected(self, peer: int, now_ms: float) -> None:
         state = self._of(peer, now_ms)
-        state.connected = False
+        state.connected = state.suspected = False
         state.reason = "connection lost"
-        state.suspected = False
-        self.suspects.pop(peer, None)
-        self.slow.pop(peer, None)
-        self._silence.forget(peer)
+        self._drop_opinions(peer)
 
     def forget(self, peer: int) -> None:
         """Discard all state of a peer that has left the cluster."""
         self._peers.pop(peer, None)
-        self.suspects.pop(peer, None)
-        self.slow.pop(peer, None)
         self.bootstrapping.pop(peer, None)
         self.distant.pop(peer, None)
         self.farther.pop(peer, None)
+        self._drop_opinions(peer)
+
+    def _drop_opinions(self, peer: int) -> None:
+        self.suspects.pop(peer, None)
+        self.slow.pop(peer, None)
         self._silence.forget(peer)
 
     def on_answer(self, peer: int, latency_ms: float, weight: int = 1) -> None:

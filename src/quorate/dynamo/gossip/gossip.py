@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import msgspec
 from xxhash import xxh3_64_intdigest
@@ -36,11 +36,9 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.errors import CallerError, PeerError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.limits import KIB, MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX
+from quorate.base.ports import Rng
 from quorate.base.ranges import Count, Number, Text
 from quorate.net.messages import PeerMessage
-
-if TYPE_CHECKING:
-    from quorate.base.ports import Rng
 
 ROUND_INTERVAL_MS: Final = 1_000.0
 GROUPS: Final = 16
@@ -227,7 +225,6 @@ class StateTable:
         return {number: self._entries[number].state for number in self._members if number in self._entries}
 
     def encoded(self, numbers: Iterable[int]) -> list[tuple[int, bytes]]:
-        """Return (number, encoded state) for each of `numbers` whose state is known."""
         return [(number, self._entries[number].encoded) for number in numbers if number in self._entries]
 
     @property
@@ -278,22 +275,14 @@ class Gossip:
 
         The caller gets `generation` from `next_generation`, and must call `set_ring` before the first round.
         """
-        self._own = MemberState(number, id, generation, 0, facts)
-        self._own_encoded = encode_state(self._own)
-        self._ring: RingRank = (0, 0)
+        self.own = MemberState(number, id, generation, 0, facts)
+        self._own_encoded = encode_state(self.own)
+        self.ring: RingRank = (0, 0)
         self._peers: list[int] = []
         self._is_member = False
         self._table = StateTable()
         self._sent_last = 0
         """The member whose state was sent last. The next message continues after it."""
-
-    @property
-    def own(self) -> MemberState:
-        return self._own
-
-    @property
-    def ring(self) -> RingRank:
-        return self._ring
 
     @property
     def sums(self) -> bytes:
@@ -308,28 +297,28 @@ class Gossip:
 
     def set_ring(self, rank: RingRank, members: Mapping[int, str]) -> None:
         """Switch to the ring at version `rank`, with these members (UUIDs by number). An older ring is ignored."""
-        if rank < self._ring:
+        if rank < self.ring:
             return
-        self._ring = rank
+        self.ring = rank
         self._table.set_members(members)
-        self._is_member = self._table.welcomes(self._own)
-        self._peers = [number for number in sorted(members) if number != self._own.number]
+        self._is_member = self._table.welcomes(self.own)
+        self._peers = [number for number in sorted(members) if number != self.own.number]
         if self._is_member:
-            self._table.take(self._own_encoded, self._own)
+            self._table.take(self._own_encoded, self.own)
 
     def announce(self, facts: MemberFacts) -> bool:
         """Publish `facts` about this node. Returns False if they are unchanged. Raises `CallerError` if too long."""
-        if facts == self._own.facts:
+        if facts == self.own.facts:
             return False
-        generation, sequence = self._own.generation, self._own.sequence + 1
+        generation, sequence = self.own.generation, self.own.sequence + 1
         if sequence > SEQUENCE_MAX:
             generation, sequence = generation + 1, 0
-        self._become(MemberState(self._own.number, self._own.id, generation, sequence, facts))
+        self._become(MemberState(self.own.number, self.own.id, generation, sequence, facts))
         return True
 
     def _become(self, own: MemberState) -> None:
         self._own_encoded = encode_state(own)
-        self._own = own
+        self.own = own
         if self._is_member:
             taken = self._table.take(self._own_encoded, own)
             assert taken, "a member's own state only ever rises"
@@ -342,14 +331,14 @@ class Gossip:
         peers = [number for number in self._peers if number not in down]
         if not peers or not self._is_member:
             return None
-        return peers[rng.below(len(peers))], GossipSyn(self._ring, self.sums)
+        return peers[rng.below(len(peers))], GossipSyn(self.ring, self.sums)
 
     def receive(self, message: GossipMessage, generation_max: int = GENERATION_MAX) -> Heard:
         """Handle a message. Raises `PeerError` if it is larger than any node would send.
 
         States with a generation above `generation_max` are ignored, because no working clock could have produced them.
         """
-        newer = message.ring > self._ring
+        newer = message.ring > self.ring
         if isinstance(message, GossipSyn):
             return Heard(self._answer_syn(message), newer)
         if isinstance(message, GossipDigest):
@@ -360,16 +349,16 @@ class Gossip:
         if len(syn.sums) != _SUMS.size:
             raise PeerError(f"a gossip syn has {len(syn.sums)} bytes of sums where {_SUMS.size} belong")
         groups = self._table.differing(syn.sums)
-        if groups == 0 and syn.ring >= self._ring:
+        if groups == 0 and syn.ring >= self.ring:
             return None
-        return GossipDigest(self._ring, groups, self._table.digest(groups))
+        return GossipDigest(self.ring, groups, self._table.digest(groups))
 
     def _answer_digest(self, digest: GossipDigest) -> GossipStates | None:
         size = len(digest.entries)
         if size % DIGEST_ENTRY.size or size > MEMBERS_MAX * DIGEST_ENTRY.size:
             raise PeerError(f"a gossip digest of {size} bytes is not a list of at most {MEMBERS_MAX} entries")
         newer, wanted = self._table.compare(digest.groups, digest.entries)
-        return GossipStates(self._ring, self._page(newer), wanted) if newer or wanted else None
+        return GossipStates(self.ring, self._page(newer), wanted) if newer or wanted else None
 
     def _page(self, numbers: Sequence[int]) -> list[bytes]:
         """Return as many states of the members `numbers` as fit in one message. `numbers` must be ascending.
@@ -398,17 +387,17 @@ class Gossip:
             state = decode_state(encoded)
             if state is None or state.generation > generation_max or not self._table.welcomes(state):
                 ignored += 1
-            elif state.number == self._own.number:
+            elif state.number == self.own.number:
                 refuted = self._refute(encoded, state) or refuted
             elif self._table.take(encoded, state):
                 changed.append(state.number)
-        wanted = self._page(sorted({*message.wanted, *([self._own.number] if refuted else [])}))
-        answer = GossipStates(self._ring, wanted, []) if wanted else None
+        wanted = self._page(sorted({*message.wanted, *([self.own.number] if refuted else [])}))
+        answer = GossipStates(self.ring, wanted, []) if wanted else None
         return Heard(answer, ring_newer, tuple(changed), refuted, ignored)
 
     def _refute(self, encoded: bytes, state: MemberState) -> bool:
         """Handle a peer's copy of this node's own state. If the copy is newer, raise the generation and return True."""
-        own = self._own
+        own = self.own
         if (state.generation, state.sequence, encoded) <= (own.generation, own.sequence, self._own_encoded):
             return False
         if state.generation == GENERATION_MAX:

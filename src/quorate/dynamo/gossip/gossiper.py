@@ -68,9 +68,7 @@ class GossipRounds:
 
     def on_ring(self) -> None:
         """Publish the node's current ring and bootstrap progress with the next exchange."""
-        ring = self._view.ring
-        rank = self._rings.position
-        self._gossip.set_ring(rank, {member.number: member.id for member in ring.members})
+        self._gossip.set_ring(self._rings.position, {member.number: member.id for member in self._view.ring.members})
         self._gossip.announce(self._facts())
 
     def handlers(self) -> dict[type, Handler]:
@@ -113,10 +111,8 @@ class GossipRounds:
     def _round(self) -> None:
         self._ports.scheduler.call_later(ROUND_INTERVAL_MS, self._round)
         self._gossip.announce(self._facts())
-        connected = self._ports.transport.connected
-        begun = self._gossip.round(
-            self._ports.rng, [other for other in self._view.other_numbers if not connected(other)]
-        )
+        down = [other for other in self._view.other_numbers if not self._ports.transport.connected(other)]
+        begun = self._gossip.round(self._ports.rng, down)
         if begun is not None:
             self._ports.transport.send(begun[0], replace(begun[1], wall_ms=self._ports.clock.wall_ms()))
 

@@ -46,7 +46,6 @@ class Peers:
         return len(self._view.other_numbers)
 
     def connected(self, member: int) -> bool:
-        """True if this node has a usable connection to `member`."""
         return member not in self.disconnected
 
     def usable(self, member: int) -> bool:

@@ -133,13 +133,9 @@ class Handoff:
 
     def _send_more(self, delivery: Delivery) -> None:
         """Send one slice of hints, if the limits on hints in flight and the budget for background work allow it."""
-        is_full = delivery.in_flight + SLICE_HINTS > HINTS_IN_FLIGHT_MAX
-        if (
-            is_full
-            or delivery.bytes_in_flight >= HINTS_BYTES_IN_FLIGHT_MAX
-            or delivery.failed
-            or delivery.finished_reading
-        ):
+        has_room = delivery.in_flight + SLICE_HINTS <= HINTS_IN_FLIGHT_MAX
+        has_more = not (delivery.failed or delivery.finished_reading)
+        if not (has_more and has_room and delivery.bytes_in_flight < HINTS_BYTES_IN_FLIGHT_MAX):
             return
         granted = self._background.take(SLICE_HINTS, self._ports.clock.monotonic_ms())
         if granted < SLICE_HINTS:

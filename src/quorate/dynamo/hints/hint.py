@@ -35,7 +35,6 @@ def hint_key(replica: int, key: bytes) -> bytes:
 
 
 def split_hint_key(stored_key: bytes) -> tuple[int, bytes]:
-    """Split the key of a hint into the replica's number and the storage key."""
     return int.from_bytes(stored_key[:2], "big"), stored_key[2:]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from quorate.base.errors import DamagedRecord, Overloaded
@@ -22,14 +23,14 @@ from quorate.storage.commit_queue import CommitQueue, no_waiter
 log = logging.getLogger(__name__)
 
 
+@dataclass
 class Backlog:
     """The number and size of the hints for one replica."""
 
-    def __init__(self, now_ms: float) -> None:
-        self.hints = 0
-        self.size_bytes = 0
-        self.since_ms = now_ms
-        """The monotonic time since which these hints have been waiting. Hints found at startup count from then."""
+    since_ms: float
+    """The monotonic time since which these hints have been waiting. Hints found at startup count from then."""
+    hints: int = 0
+    size_bytes: int = 0
 
 
 class DecodedHint(NamedTuple):

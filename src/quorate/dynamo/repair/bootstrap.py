@@ -242,7 +242,9 @@ class Bootstrap:
                 if any(compared.values()):
                     self.bootstrapped_ms = self._ports.clock.monotonic_ms()
         if partitions and not self.partitions:
-            self._end_bootstrap()
+            if (seconds := (self._ports.clock.monotonic_ms() - self._began_ms) / 1000) > 1.0:
+                log.info("all partitions are filled from the other replicas, after %.1f s", seconds)
+            self._finished()
         return in_reach
 
     def _awaited(self, partitions: Iterable[int], out_of_reach: list[int]) -> dict[int, list[int]]:
@@ -299,12 +301,6 @@ class Bootstrap:
         if self.partitions:
             self.partitions, self.without_source = {}, True
             self._finished()
-
-    def _end_bootstrap(self) -> None:
-        seconds = (self._ports.clock.monotonic_ms() - self._began_ms) / 1000
-        if seconds > 1.0:
-            log.info("all partitions are filled from the other replicas, after %.1f s", seconds)
-        self._finished()
 
     def _finished(self) -> None:
         try:

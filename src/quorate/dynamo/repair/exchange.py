@@ -458,5 +458,4 @@ class Exchange:
 
 
 def _packed(sums: Sequence[int]) -> bytes:
-    """Encode tree hashes as 8 big-endian bytes each."""
     return b"".join(total.to_bytes(8, "big") for total in sums)

@@ -39,7 +39,7 @@ class HashTree:
 
     def __init__(self, leaf_count: int) -> None:
         assert leaf_count & (leaf_count - 1) == 0, "a power of two"
-        self.leaves = _zeros(leaf_count)
+        self.leaves = array("Q", bytes(8 * leaf_count))
         self.root = 0
 
     def toggle(self, key: bytes, delta: int) -> None:
@@ -92,7 +92,6 @@ class Forest:
         self.roots[partition] = reduce(xor, leaves)
 
     def clear(self, partition: int) -> None:
-        """Reset a partition's tree to the empty tree."""
         start = partition * self.leaf_count
         self._leaves[start : start + self.leaf_count] = self._nothing
         self.roots[partition] = 0
@@ -110,10 +109,6 @@ class Forest:
     def empty(self, partition: int) -> bool:
         start = partition * self.leaf_count
         return not self.roots[partition] and self._leaves[start : start + self.leaf_count] == self._nothing
-
-
-def _zeros(words: int) -> array[int]:
-    return array("Q", bytes(8 * words))
 
 
 def leaf_of(key: bytes, leaf_count: int) -> int:

@@ -96,7 +96,6 @@ class Trees:
         return self.forests[n].tree(partition)
 
     def root(self, partition: int, n: int) -> int:
-        """The root of a tree, which must be `ready`."""
         assert self.ready(partition, n), "asked for the root of a tree that is not ready"
         return self.forests[n].roots[partition]
 
@@ -118,7 +117,6 @@ class Trees:
         return key in self._damaged
 
     def damaged_keys(self) -> list[bytes]:
-        """Storage keys of the records that are known to be damaged, and in no tree."""
         return list(self._damaged)
 
     def holds_nothing(self, partition: int, scheme: Scheme) -> bool:

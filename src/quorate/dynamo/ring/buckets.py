@@ -80,7 +80,6 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def pin(self) -> int | None:
-        """`pinned_to`, or None if the bucket is spread."""
         return None if self.pinned_to is UNSET else self.pinned_to
 
     @property
@@ -121,7 +120,6 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def asks_majorities(self) -> bool:
-        """True if both R and W are at least a majority of N."""
         return min(self.r, self.w) >= majority(self.n)
 
     @property
@@ -303,7 +301,6 @@ def is_read_only(bucket: bytes) -> str:
 
 
 def majority(n: int) -> int:
-    """Return the smallest number that is more than half of `n`."""
     return n // 2 + 1
 
 

@@ -85,7 +85,6 @@ def has_one_replica(scheme: Scheme) -> bool:
 
 
 def changes_nothing(scheme: Scheme) -> bool:
-    """True if the scheme has the same N, regions and pin before and after the plan."""
     return all(before == after for before, after in (counts_of(scheme), regions_kept(scheme), pins_of(scheme)))
 
 

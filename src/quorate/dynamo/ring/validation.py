@@ -18,7 +18,6 @@ MEMBER_NUMBER_MAX = (1 << 16) - 1
 
 
 def check_partitions(partitions: int, members: int) -> None:
-    """Raise `CallerError` unless `partitions` is a power of two, at most 16,384, and at least `members`."""
     if not 1 <= partitions <= SLOTS or partitions & (partitions - 1):
         raise CallerError(f"the number of partitions must be a power of two from 1 to {SLOTS}; got {partitions}")
     if partitions < members:
@@ -26,7 +25,6 @@ def check_partitions(partitions: int, members: int) -> None:
 
 
 def check_replicas(n: int) -> None:
-    """Raise `CallerError` unless `n` is a possible number of replicas."""
     if not 1 <= n <= REPLICAS_MAX:
         raise CallerError(f"n must be from 1 to {REPLICAS_MAX}; got {n}")
 

@@ -94,11 +94,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         is about to be merged with this one.
         """
         entry, number = self.entry(bucket_name(stored)), bucket_epoch_of(stored)
-        return number <= max(entry.changed, self.freed or 0) and number not in (
-            entry.live,
-            entry.previous,
-            entry.staged,
-        )
+        return number <= max(entry.changed, self.freed or 0) and number not in entry.kept()
 
     def is_closed(self, stored: bytes) -> bool:
         return self.closed is not UNSET and bucket_name(stored) in self.closed

@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, bucket_prefixes, is_storage_key
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
@@ -27,13 +28,20 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
-from quorate.node.buckets.conversion_rules import revives_elements, settled
-from quorate.node.buckets.revived_elements import without_revived
+from quorate.node.buckets.conversion_rules import (
+    revived_members_before,
+    revives_elements,
+    settled,
+    without_revived_elements,
+)
 from quorate.node.component import Component
 from quorate.node.consensus.registers import pending_in
 from quorate.node.context import NodeContext
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
-from quorate.node.pages.layout import may_be_paged
+from quorate.node.pages.layout import may_be_paged, roots_of
+from quorate.node.pages.puts import without_older
+from quorate.node.pages.replica.store import PageStore
+from quorate.node.pages.selections import LongSelection
 from quorate.node.repair.streamer import Chunk, Copy, Pace, Range, RangeStreamer, range_of
 from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.retries.late_attempts import LateAttempts
@@ -57,7 +65,6 @@ class Conversion(Component):
 
     def __init__(self, node: NodeContext, plan_bootstrap: PlanBootstrap) -> None:
         super().__init__(node)
-        self._background = node.load.background
         self._streamer = RangeStreamer(node.parts)
         self._plan_bootstrap = plan_bootstrap
         self._rank: RingRank | None = None
@@ -96,7 +103,7 @@ class Conversion(Component):
         """Send all hints and records of the bucket to their replicas. False if the disk fails. Raises `_PlanEnded`."""
 
         async def pace(chunk: Chunk) -> None:
-            await admission(self._ports, self._background, chunk.count // SCAN_RECORDS_PER_OPERATION)
+            await admission(self._ports, self._load.background, chunk.count // SCAN_RECORDS_PER_OPERATION)
             await self._wait_to_continue(rank, 0)
 
         while not await self._storage.tails.applied(bucket if bucket != DEFAULTS else ALL_BUCKETS):
@@ -203,7 +210,7 @@ class Conversion(Component):
     async def _spread_all(self, copies: list[Copy], rank: RingRank) -> None:
         while copies:
             batch, copies = copies[:COPIES_IN_FLIGHT_MAX], copies[COPIES_IN_FLIGHT_MAX:]
-            await admission(self._ports, self._background, len(batch))
+            await admission(self._ports, self._load.background, len(batch))
             await self._wait_to_continue(rank, 0)
             done: list[bool] = await together(Wait(partial(run, self._spread(copy, rank))) for copy in batch)
             if not all(done):
@@ -237,9 +244,8 @@ class Conversion(Component):
             record, is_certain = await self.late_attempts.settled(key, decode_record(whole))
         except StorageError:
             return False
-        return (
-            is_certain and self._rank == rank and await self._write_settled(key, encode_record(record), version, rank)
-        )
+        may_write = is_certain and self._rank == rank
+        return may_write and await self._write_settled(key, encode_record(record), version, rank)
 
     def _refreshed(self, copy: Copy) -> Copy:
         """Reread `copy` if it is a large collection: its contents are stored in separate pages, which may have been
@@ -299,6 +305,35 @@ class Conversion(Component):
             return None if stored is None else stored[2]
         replies = await self._streamer.fetch(all_replicas[:1], key, version, TIMEOUT_MS)
         return next((reply.body for reply in replies.values() if reply.body), None)
+
+
+async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:
+    """Return `record` without the expired elements that would reappear (`conversion_rules`). None means: try again.
+
+    A large collection gets a new tree of pages. A mark on the old one would not do: a merge could undo it.
+    """
+    since = revived_members_before(record, now_ms)
+    record = without_revived_elements(record, now_ms)
+    if not since:
+        return record
+    pages = store.of(key)
+    pages.selections = {}
+    # `LongSelection` means that a large collection must first be filtered in the background. Do that, and try again.
+    while True:
+        try:
+            trimmed = without_older(pages, record, since)
+            store.commit(pages, trimmed)
+        except LongSelection as wanted:
+            if await Wait[Failure | None](partial(store.select, wanted)) is not None:
+                return None
+        except StorageError as error:
+            store.restore(error)
+            return None
+        else:
+            # Protect the new pages from garbage collection, even if this node is not a replica and stores no record of
+            # the key.
+            store.stage(key, roots_of(trimmed.elements), ())
+            return trimmed
 
 
 def _is_record(body: bytes) -> bool:

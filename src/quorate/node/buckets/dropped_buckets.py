@@ -21,7 +21,7 @@ import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.gossip.answers import answers, serve
 from quorate.net.waits import pause, run, survive
 from quorate.node.buckets.late_writes import LateWrites
 from quorate.node.buckets.lone_writes import LoneWrites
@@ -58,7 +58,7 @@ class DroppedBuckets(Component):
         had finished transactions. A new pass begins when either changes."""
         self._due_ms = 0.0
         self._running = False
-        self._peers.dispatch.register({DroppedAsk: self._on_ask, DroppedReply: self._peers.dispatch.on_reply})
+        serve(self._peers, DroppedAsk, self._answer)
 
     def on_ring(self) -> None:
         """Call this at startup and with each new ring. Passes begin once any bucket has been deleted or replaced."""
@@ -71,8 +71,8 @@ class DroppedBuckets(Component):
         self._streamer.stop()
         self._late_writes.stop()
 
-    def _on_ask(self, member: int, message: DroppedAsk, age_ms: float) -> None:
-        self._ports.transport.send(member, DroppedReply(message.id, self._finished))
+    async def _answer(self, question: DroppedAsk) -> DroppedReply:
+        return DroppedReply(question.id, self._finished)
 
     async def _for_ever(self) -> None:
         await pause(self._ports, 0)

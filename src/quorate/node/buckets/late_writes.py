@@ -35,6 +35,7 @@ from quorate.node.context import NodeContext
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.partial_records import paged_if_large
 from quorate.node.repair.streamer import Copy, RangeStreamer, range_of
+from quorate.storage.commit_queue import no_waiter
 
 log = logging.getLogger(__name__)
 
@@ -212,7 +213,7 @@ class _Rescue(Component):
         storage.pages.commit(pages, late)
         body, placement = encode_record(late), bucket.placements[partition]
         if placement.stores:
-            storage.merge(live_key, body, bucket, lambda argument, durable: None, None)
+            storage.merge(live_key, body, bucket, no_waiter, None)
         try:
             for replica in placement.all_replicas:
                 if replica != self._ports.number:

@@ -15,6 +15,7 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.versions.storage import Storage
 from quorate.node.buckets.late_write_rules import SPAN_MS, LoneSpan, joined, thinned
 from quorate.node.membership.view import NodeView
+from quorate.storage.commit_queue import no_waiter
 from quorate.storage.documents import load_whole, sealed
 
 SPANS_KEY: Final = b"lone spans"
@@ -81,4 +82,4 @@ class LoneSpans:
     def _save(self) -> None:
         spans = self._taken + self._spans
         self._storage.commits.put_meta(SPANS_KEY, sealed(msgspec.msgpack.encode(spans)) if spans else None)
-        self._storage.commits.wait(False, lambda argument, durable: None, None)
+        self._storage.commits.wait(False, no_waiter, None)

@@ -87,7 +87,6 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
         return len(self.sides) > 1
 
     def stores(self, number: int) -> bool:
-        """True if the member stores the partition's records, as a replica or as a non-voting copy."""
         return number in self.write_replicas or number in self.copies
 
 

@@ -36,7 +36,6 @@ RingT = TypeVar("RingT", Ring, Side)
 
 
 def members_by_region(members: Sequence[Member]) -> dict[str, list[Member]]:
-    """Group `members` by region, keeping their order."""
     found: dict[str, list[Member]] = {}
     for member in members:
         found.setdefault(member.region, []).append(member)
@@ -65,7 +64,6 @@ def regions_of(ring: Ring) -> list[str]:
 
 
 def region_of(ring: Ring, number: int) -> str:
-    """Return the region of a member, or the first region if `number` is not a member."""
     found = next((member.region for member in ring.members if member.number == number), None)
     return regions_of(ring)[0] if found is None else found
 
@@ -123,7 +121,6 @@ def deciding_bits(properties: BucketProperties, side: Collection[str], regions: 
 
 
 def with_first(side: Side, region: str) -> Side:
-    """Return `side` with `region` as its first region."""
     owners = owners_by_region(side)
     return Side(side.members, owners.pop(region), owners)
 
@@ -181,7 +178,6 @@ class RegionalLists:
         return found
 
     def has(self, region: str) -> bool:
-        """True if `region` has members on this side."""
         return region in self._sizes
 
     def keeping(self, n: int, bits: int = ALL) -> list[str]:

@@ -130,10 +130,8 @@ class NodeView(ClusterView):
         table, switching, usual = self.metadata.buckets, self.metadata.switching, quorums[DEFAULTS]
         if self.converting is not None:
             for name, view in self._views.items():
-                if view.properties.conflicts != table.properties(name).conflicts and self.converting in (
-                    name,
-                    DEFAULTS,
-                ):
+                differs = view.properties.conflicts != table.properties(name).conflicts
+                if differs and self.converting in (name, DEFAULTS):
                     _begin_conversion(view, quorums[name])
         for name in switching:
             if name not in self._views:

@@ -10,28 +10,17 @@ An exact name or id always means that one node. Members on different hosts are n
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from quorate.base.errors import CallerError
+from quorate.base.members import Member
+from quorate.node.membership.messages import Candidacy
 
-
-class Named(Protocol):
-    """A member or a candidate."""
-
-    @property
-    def id(self) -> str: ...
-    @property
-    def name(self) -> str: ...
-    @property
-    def host(self) -> str: ...
-
-
-N = TypeVar("N", bound=Named)
+N = TypeVar("N", Member, Candidacy)
 T = TypeVar("T")
 
 
 def worker_name(host_name: str, index: int) -> str:
-    """Return the name of worker `index` (from 1) of the host that operators call `host_name`."""
     return f"{host_name}.{index}"
 
 
@@ -75,19 +64,13 @@ def by_host(everybody: Sequence[T], labels: Callable[[T], tuple[str, str]]) -> l
     Groups keep the order of `everybody`, and workers are sorted by index. `labels` returns a node's name and its
     `host`.
     """
-    hosts: dict[tuple[str, str], list[tuple[int, T]]] = {}
-    for one in everybody:
+    groups: dict[tuple[str, str | int], list[tuple[int, T]]] = {}
+    for place, one in enumerate(everybody):
         name, host = labels(one)
-        parts = split_worker_name(name)
-        if parts is not None:
-            hosts.setdefault((parts[0], host), []).append((parts[1], one))
-    found: list[tuple[str, list[T]]] = []
-    for one in everybody:
-        name, host = labels(one)
-        parts = split_worker_name(name)
-        workers = hosts.get((parts[0], host), []) if parts is not None else []
-        if parts is None or len(workers) < 2:
-            found.append((name, [one]))
-        elif workers[0][1] is one:
-            found.append((parts[0], [worker for _, worker in sorted(workers, key=lambda pair: pair[0])]))
+        host_name, index = split_worker_name(name) or (name, 0)
+        groups.setdefault((host_name, host if index else place), []).append((index, one))
+    found = []
+    for (host_name, _), group in groups.items():
+        workers = [one for _, one in sorted(group, key=lambda pair: pair[0])]
+        found.append((host_name if len(workers) > 1 else labels(workers[0])[0], workers))
     return found

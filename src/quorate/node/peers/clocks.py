@@ -35,7 +35,6 @@ class Clocks:
         """A warning for `quorate status` if clocks differ, and no majority shows which is right."""
 
     def start(self) -> None:
-        """Check the clocks now, and then periodically."""
         if interval_ms := self._ports.options.clock_check_interval_ms:
             self._check()
             self._ports.scheduler.call_later(interval_ms, self.start)

@@ -148,11 +148,7 @@ def judge(own: Own, peer: int, incarnation: int, greeting: Greeting, sent: int) 
     known = own.contacts.get(peer)
     if (known is None or known.incarnation != incarnation) and _is_alien(own, peer, incarnation, greeting):
         return Verdict.ALIEN
-    forgotten = [
-        incarnation
-        for incarnation in greeting.met
-        if incarnation > own.incarnations[0] and incarnation not in own.incarnations
-    ]
+    forgotten = [met for met in greeting.met if met > own.incarnations[0] and met not in own.incarnations]
     if not forgotten:
         return Verdict.SET_BACK if _outlasted(own, greeting) else Verdict.FINE
     if forgotten[0] < present:
@@ -183,10 +179,7 @@ def _is_alien(own: Own, peer: int, incarnation: int, greeting: Greeting) -> bool
         mine = ours.get(number)
         if mine is None or mine.incarnation == theirs.incarnation or mine.disk != theirs.disk:
             continue
-        if _coexisted_ms(mine, theirs) > COEXISTENCE_MS:
+        coexisted_ms = min(mine.since_ms, theirs.since_ms) - max(mine.last_ms, theirs.last_ms)
+        if coexisted_ms > COEXISTENCE_MS:
             return True
     return False
-
-
-def _coexisted_ms(left: Contact, right: Contact) -> int:
-    return min(left.since_ms, right.since_ms) - max(left.last_ms, right.last_ms)

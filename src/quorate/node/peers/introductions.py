@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.dynamo.gossip.gather import Answers, ask
-from quorate.net.messages import PeerMessage
+from quorate.dynamo.gossip.answers import answer
+from quorate.net.waits import pause, run
 from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
@@ -45,7 +45,7 @@ class Introductions(Component):
         """Introduce this node to `member`, which has just connected or joined."""
         self._rounds += 1
         self._round_of[member] = self._rounds
-        self._ask(member, self._rounds, FIRST_TIMEOUT_MS)
+        run(self._introduce(member, self._rounds))
 
     def again(self) -> None:
         """Repeat the introduction to all connected members, because this node's `StoreState` has changed."""
@@ -57,34 +57,22 @@ class Introductions(Component):
         self._round_of.pop(member, None)
 
     def on_introduction(self, member: int, message: Introduction) -> None:
-        """Process a peer's introduction, and answer with this node's own state."""
         self._judge(member, message.state)
         self._ports.transport.send(member, IntroductionReply(message.id, self._state()))
 
-    def _ask(self, member: int, number: int, timeout_ms: int) -> None:
-        if self._round_of.get(member) != number:
-            return
-        asked_ms = self._ports.clock.monotonic_ms()
-
-        def question(operation: int) -> PeerMessage:
-            return Introduction(operation, self._state())
-
-        def done(answers: Answers) -> None:
-            if self._round_of.get(member) != number:
-                return
-            if member in answers:
+    async def _introduce(self, member: int, number: int) -> None:
+        clock, timeout_ms = self._ports.clock, FIRST_TIMEOUT_MS
+        while self._round_of.get(member) == number:
+            asked_ms = clock.monotonic_ms()
+            reply = await answer(self._peers, member, lambda id: Introduction(id, self._state()), timeout_ms)
+            if reply is None:
+                await pause(self._ports, 0 if clock.monotonic_ms() - asked_ms >= timeout_ms else RETRY_DELAY_MS)
+                timeout_ms = min(2 * timeout_ms, TIMEOUT_MAX_MS)
+            elif self._round_of.get(member) == number:
                 del self._round_of[member]
-                self._judge(member, answers[member].state)
+                self._judge(member, reply.state)
                 self._on_introduced(member)
-                self._peers.detector.on_answer(member, self._ports.clock.monotonic_ms() - asked_ms)
-                return
-            waited = self._ports.clock.monotonic_ms() - asked_ms >= timeout_ms
-            self._ports.scheduler.call_later(
-                0.0 if waited else RETRY_DELAY_MS,
-                lambda: self._ask(member, number, min(2 * timeout_ms, TIMEOUT_MAX_MS)),
-            )
-
-        ask(self._peers, [member], question, timeout_ms, done)
+                self._peers.detector.on_answer(member, clock.monotonic_ms() - asked_ms)
 
     def _judge(self, member: int, state: StoreState) -> None:
         self._peers.clocks.on_time(member, state.wall_ms)

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -85,8 +86,7 @@ class _StoredIncarnations(msgspec.Struct, array_like=True):
     incarnations: list[int]
     """This store's incarnations, ascending."""
     met: dict[int, tuple[list[int], int, int, int]]
-    """For each member, a tuple of: its latest incarnations (ascending), the number of frames received from the last
-    one, the total time connected to the last one, and the member's very first incarnation."""
+    """For each member, the first four fields of `_Known`."""
     age_ms: int = -1
     """How long this store's latest incarnation had lasted when the record was saved."""
     recent: list[int] = []
@@ -95,26 +95,25 @@ class _StoredIncarnations(msgspec.Struct, array_like=True):
     """This store's very first incarnation. It identifies the disk, and all copies of that disk."""
 
 
+@dataclass
 class _Known:
     """What this process remembers of another member's incarnations."""
 
-    def __init__(self, incarnations: list[int], frames: int = 0, lasted_ms: int = 0, disk: int = 0) -> None:
-        self.incarnations = incarnations
-        """The member's latest incarnations, ascending."""
-        self.disk = disk
-        """The member's very first incarnation. It identifies the member's disk, and all copies of that disk."""
-        self.frames = frames
-        """The number of frames received from the member's latest incarnation before the time `met_ms`."""
-        self.received = 0
-        """The transport's count of frames from the member at the time `met_ms`. Later frames are counted from this
-        baseline."""
-        self.lasted_ms = lasted_ms
-        """The total duration of all past connections to the member's latest incarnation, without the current
-        connection."""
-        self.met_ms = self.joined_ms = self.left_ms = NEVER
-        """The monotonic times at which this process first met the member's latest incarnation, last connected to it,
-        and last disconnected from it."""
-        self.connected = False
+    incarnations: list[int]
+    """The member's latest incarnations, ascending."""
+    frames: int = 0
+    """The number of frames received from the latest incarnation before `met_ms`."""
+    lasted_ms: int = 0
+    """The total duration of the connections to the latest incarnation, without the current one."""
+    disk: int = 0
+    """The member's very first incarnation."""
+    received: int = 0
+    """The transport's count of frames from the member at `met_ms`. Later frames are counted from this baseline."""
+    met_ms: float = NEVER
+    """When this process first met the latest incarnation. The next two are when it last connected and disconnected."""
+    joined_ms: float = NEVER
+    left_ms: float = NEVER
+    connected: bool = False
 
     def lasted_until(self, now_ms: float) -> int:
         """Return the total time for which the member's latest incarnation has been connected."""
@@ -138,9 +137,8 @@ class Incarnations(Component):
         self._looks = 0
         # A damaged record is treated as missing. The peers still remember this store's incarnations.
         raw = load_whole(node.ports.engine, INCARNATIONS_KEY)
-        stored = self._last = (
-            _StoredIncarnations([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_StoredIncarnations)
-        )
+        stored = _StoredIncarnations([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_StoredIncarnations)
+        self._last = stored
         self._incarnations = [*stored.incarnations, node.storage.epochs.born][-INCARNATIONS_MAX:]
         self._disk = stored.disk or self._incarnations[0]
         self._known = {member: _Known(*met) for member, met in stored.met.items()}
@@ -174,7 +172,6 @@ class Incarnations(Component):
     # --- connections ---
 
     def greet(self, member: int) -> bytes:
-        """Return the encoded greeting for `member`."""
         self._check_clocks()
         contacts = self._contacts()
         latest = sorted(contacts, key=lambda number: (number != member, contacts[number].last_ms))
@@ -242,8 +239,6 @@ class Incarnations(Component):
             self._view.start_serving()
 
     def _meet(self, member: int, incarnation: int, disk: int) -> None:
-        """Record that `member` is in this `incarnation`. `disk` is its very first incarnation, which identifies its
-        disk."""
         known = self._known.get(member)
         if known is None or known.incarnation != incarnation:
             if known is not None:
@@ -287,9 +282,8 @@ class Incarnations(Component):
             " is lost by that; each key gets a new actor when it is next written",
             self._peers.names([member])[0],
         )
-        self._incarnations = sorted(
-            {*self._incarnations, *(incarnation for incarnation in met if incarnation < self.incarnation)}
-        )[-INCARNATIONS_MAX:]
+        earlier = [incarnation for incarnation in met if incarnation < self.incarnation]
+        self._incarnations = sorted({*self._incarnations, *earlier})[-INCARNATIONS_MAX:]
         self._forget(met)
         self._save()
 

@@ -10,7 +10,7 @@ The node that runs the move reads the copy from a majority of its replicas, and 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -25,9 +25,11 @@ from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run, together
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.leases.quorum_lease import are_majorities
 from quorate.node.membership.regions import shown_region
+from quorate.node.repair.streamer import RangeStreamer
 
 _KNOWING: Final = (Status.OK, Status.ABSENT)
 
@@ -54,11 +56,11 @@ def _stored(node: NodeContext, name: _Name) -> bytes:
     return storage_key(node.place(view.bucket(live), live, key)[0], live, key)
 
 
-class MovedCopy:
+class MovedCopy(Component):
     """Copies the target of one move to the other regions. `source` and `target` are storage keys."""
 
     def __init__(self, node: NodeContext, source: bytes, target: bytes) -> None:
-        self._node = node
+        super().__init__(node)
         self._source, self._target = source, target
         view, placement = node.view, self._placement()
         bucket = view.bucket_of(target)
@@ -76,7 +78,7 @@ class MovedCopy:
         return {region: of_target[region] for region in needed if region not in self._holders}
 
     def refusal(self) -> Failure | None:
-        peers = self._node.peers
+        peers = self._peers
         for region, write_replicas in self.awaited().items():
             missing = [member for member in write_replicas if not peers.usable(member)]
             if len(write_replicas) - len(missing) < majority(len(write_replicas)):
@@ -92,7 +94,7 @@ class MovedCopy:
         run(self._store(timeout_ms), reply)
 
     async def _store(self, timeout_ms: int) -> Failure | None:
-        ports, peers = self._node.ports, self._node.peers
+        ports, peers = self._ports, self._peers
         usual_ms = ports.options.request_timeout_ms + 2 * peers.patience_ms(self._placement().all_replicas)
         self._ends_ms = ports.clock.monotonic_ms() + (timeout_ms or usual_ms)
         while not self._bodies:
@@ -116,7 +118,7 @@ class MovedCopy:
         """
         node, placement = self._node, self._placement()
         view, own, left_ms = node.view, node.ports.number, self._left_ms()
-        if not are_majorities([self._written_to], [one for one in view.names if one not in self._stopped()]):
+        if not are_majorities([self._written_to], [one for one in view.names if one not in self._view.ring.stopped]):
             return []  # `quorate force` has removed too many of the replicas that got the copy.
         here: Answers = {own: self._read_here()} if own in placement.write_replicas else {}
         read = partial(Read, remaining_ms=left_ms, ring_version=view.version, key=self._target, full=True)
@@ -124,29 +126,27 @@ class MovedCopy:
         def is_enough(found: Answers) -> bool:
             knowing = [member for member, one in (here | found).items() if one.status in _KNOWING]
             bootstrap = [member for member, one in (here | found).items() if one.status == Status.NOT_READY]
-            return are_majorities([placement.read_replicas], knowing) and are_majorities(
-                placement.sides, knowing + bootstrap
-            )
+            is_read = are_majorities([placement.read_replicas], knowing)
+            return is_read and are_majorities(placement.sides, knowing + bootstrap)
 
         found = await answers_until(node.ports, node.peers, placement.other_write_replicas, read, left_ms, is_enough)
-        return (
-            list(dict.fromkeys([one.body for one in (here | found).values() if one.body])) if is_enough(found) else []
-        )
+        bodies = [one.body for one in (here | found).values() if one.body]
+        return list(dict.fromkeys(bodies)) if is_enough(found) else []
 
     def _read_here(self) -> ReadReply:
-        storage, key = self._node.storage, self._target
+        storage, key = self._storage, self._target
         try:
             stored = storage.records.read_written(key)
         except StorageError:
             return ReadReply(0, Status.FENCED)
-        is_doubted = self._node.view.bucket_of(key).serialised and storage.registers.doubts(key)
+        is_doubted = self._view.bucket_of(key).serialised and storage.registers.doubts(key)
         if is_doubted or key in storage.registers.syncing or storage.tails.has_key(key):
             return ReadReply(0, Status.NOT_READY)
-        status = Status.NOT_READY if self._node.bootstrap.may_lack_writes(key) else Status.OK
+        status = Status.NOT_READY if self._bootstrap.may_lack_writes(key) else Status.OK
         return ReadReply(0, status, 0, b"" if stored is None else stored[2])
 
     async def _store_in(self, region: str, write_replicas: tuple[int, ...]) -> None:
-        others = [member for member in write_replicas if member != self._node.ports.number]
+        others = [member for member in write_replicas if member != self._ports.number]
         send = partial(self._node.cross_region.store_on_majority, self._target)
         for body in self._bodies:
             if not await (send(body, others, self._left_ms()) if others else self._store_here(body)):
@@ -155,19 +155,13 @@ class MovedCopy:
 
     async def _store_here(self, body: bytes) -> bool:
         """Store the copy locally, because this node is the only replica in its region."""
-        node, key = self._node, self._target
-
-        def merge(resume: Callable[[bool], None]) -> None:
-            try:
-                node.storage.merge(key, body, node.view.bucket_of(key), _committed, resume)
-            except StorageError:
-                resume(False)
-
-        return await node.storage.pages.fetched(0, key, body) and await Wait(merge)
+        key, streamer = self._target, RangeStreamer(self._node.parts)
+        has_pages = await self._storage.pages.fetched(0, key, body)
+        return has_pages and await streamer.store_here(key, body, self._view.bucket_of(key))
 
     def _write_replicas(self, key: bytes) -> _ByRegion:
         """The key's replicas in each region that has not been removed by force."""
-        view, stopped = self._node.view, self._stopped()
+        view, stopped = self._view, self._view.ring.stopped
         write_replicas: _ByRegion = {}
         for member in view.placement_of(key).all_replicas:
             region = view.region_of.get(member, view.region or "")
@@ -176,23 +170,14 @@ class MovedCopy:
             region: members for region, members in write_replicas.items() if any(one not in stopped for one in members)
         }
 
-    def _stopped(self) -> Sequence[int]:
-        transition = self._node.view.joint.transition
-        return () if transition is None else transition.stopped
-
     def _placement(self) -> Placement:
-        return self._node.view.placement_of(self._target)
+        return self._view.placement_of(self._target)
 
     async def _may_retry(self) -> bool:
-        ports = self._node.ports
-        if self._left_ms() <= ports.options.retry_ms:
+        if self._left_ms() <= self._ports.options.retry_ms:
             return False
-        await pause(ports, ports.options.retry_ms)
+        await pause(self._ports, self._ports.options.retry_ms)
         return True
 
     def _left_ms(self) -> int:
-        return min(max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms())), REQUEST_TIMEOUT_MAX_MS)
-
-
-def _committed(resume: Callable[[bool], None], durable: bool) -> None:
-    resume(durable)
+        return min(max(1, int(self._ends_ms - self._ports.clock.monotonic_ms())), REQUEST_TIMEOUT_MAX_MS)

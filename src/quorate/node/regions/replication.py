@@ -48,7 +48,6 @@ class _Copy:
     """One record on its way to one region."""
 
     __slots__ = ("_far", "_others", "body", "done", "flags", "id", "key", "replica", "sent_ms", "write_replicas")
-
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply,)
 
     def __init__(
@@ -70,22 +69,31 @@ class _Copy:
         self.sent_ms = far.ports.clock.monotonic_ms()
         self.id = far.peers.requests.open(self, FAR_TIMEOUT_MS)
 
-    def next_replica(self) -> int:
-        """Move on to the region's next usable replica. Returns 0 if none is left."""
+    def ask(self) -> None:
+        far = self._far
+        left_ms = int(self.sent_ms + FAR_TIMEOUT_MS - far.ports.clock.monotonic_ms())
+        message = FarWrite(self.id, max(1, left_ms), far.view.version, self.key, self.body, self.flags)
+        if not far.ports.transport.send(self.replica, message):
+            self._ask_next()
+
+    def _ask_next(self) -> None:
         while self._others:
             other = self._others.pop(0)
             if self._far.peers.usable(other):
                 self.replica = other
-                return other
-        return 0
+                self.ask()
+                return
+        self._far.end(self, False)
 
     def on_reply(self, member: int, message: WriteReply) -> None:
-        if member == self.replica:
-            self._far.on_answer(self, message.status)
+        if member == self.replica and message.status == Status.OK:
+            self._far.end(self, True)
+        elif member == self.replica:
+            self._ask_next()
 
     def on_disconnected(self, member: int) -> None:
         if member == self.replica:
-            self._far.ask_next(self)
+            self._ask_next()
 
     def on_time(self) -> None:
         self._far.end(self, False)
@@ -111,8 +119,8 @@ class CrossRegionReplication:
     ) -> None:
         self.ports = ports
         self.peers = peers
-        self._read_only_mode = read_only_mode
-        self._view = view
+        self.read_only_mode = read_only_mode
+        self.view = view
         self._rings = rings
         self._storage = storage
         self.in_flight_bytes = 0
@@ -145,8 +153,7 @@ class CrossRegionReplication:
             self.in_flight_bytes += len(body)
             if push is not None:
                 self.ports.transport.send(target, push)
-            if not self._ask(copy):
-                self.ask_next(copy)
+            copy.ask()
 
     async def store_on_majority(self, key: bytes, body: bytes, write_replicas: Sequence[int], timeout_ms: int) -> bool:
         """Send the record to one region, and return True once a majority there has it. A failure leaves no hint.
@@ -154,7 +161,7 @@ class CrossRegionReplication:
         The first usable replica is asked first. It receives all writes from this region, so it probably has the pages
         of a large collection already.
         """
-        view, peers = self._view, self.peers
+        view, peers = self.view, self.peers
         write = partial(
             FarWrite, remaining_ms=timeout_ms, ring_version=view.version, key=key, body=body, flags=FLAG_MAJORITY
         )
@@ -166,32 +173,15 @@ class CrossRegionReplication:
         members = sorted(write_replicas, key=lambda one: not peers.usable(one))
         return _is_stored(await answers_until(self.ports, peers, members, write, timeout_ms, _is_stored, hedge_ms))
 
-    def _ask(self, copy: _Copy) -> bool:
-        left_ms = int(copy.sent_ms + FAR_TIMEOUT_MS - self.ports.clock.monotonic_ms())
-        message = FarWrite(copy.id, max(1, left_ms), self._view.version, copy.key, copy.body, copy.flags)
-        return self.ports.transport.send(copy.replica, message)
-
-    def ask_next(self, copy: _Copy) -> None:
-        """Ask another replica of the region, because the last one has refused or disconnected."""
-        while copy.next_replica():
-            if self._ask(copy):
-                return
-        self.end(copy, False)
-
-    def on_answer(self, copy: _Copy, status: int) -> None:
-        if status != Status.OK:
-            self.ask_next(copy)
-            return
-        delay_ms = self.ports.clock.monotonic_ms() - copy.sent_ms
-        before_ms = self.delays_ms.get(copy.replica, delay_ms)
-        self.delays_ms[copy.replica] = before_ms + DELAY_WEIGHT * (delay_ms - before_ms)
-        self.end(copy, True)
-
     def end(self, copy: _Copy, stored: bool) -> None:
         """Finish `copy`, and keep a hint unless the region has acknowledged it."""
         self.peers.requests.close(copy.id)
         self.in_flight_bytes -= len(copy.body)
-        if not stored:
+        if stored:
+            delay_ms = self.ports.clock.monotonic_ms() - copy.sent_ms
+            before_ms = self.delays_ms.get(copy.replica, delay_ms)
+            self.delays_ms[copy.replica] = before_ms + DELAY_WEIGHT * (delay_ms - before_ms)
+        else:
             replica = copy.replica if self.peers.usable(copy.replica) else copy.write_replicas[0]
             self._keep_far(replica, copy.key, copy.body, copy.flags)
         if copy.done is not None:
@@ -204,10 +194,10 @@ class CrossRegionReplication:
         if hints.size_bytes + len(body) > hints.bytes_max // FAR_HINTS_DIVISOR:
             self.ports.count("hints_lost")
         else:
-            self._keep(replica, key, body, flags)
+            self.keep_hint(replica, key, body, flags)
 
-    def _keep(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
-        if self._read_only_mode.reason:
+    def keep_hint(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
+        if self.read_only_mode.reason:
             self.ports.count("hints_lost")
             return
         try:
@@ -222,21 +212,21 @@ class CrossRegionReplication:
         if message.remaining_ms <= age_ms:
             self.ports.count("expired_requests_dropped")
             return
-        view = self._view
+        view = self.view
         if message.ring_version != view.version:
             if self._rings.admits(member, message, age_ms) is False:
                 self.ports.transport.send(member, WriteReply(message.id, Status.STALE_RING))
             return
         bucket = view.bucket_of(message.key)
         placement = bucket.placement_of(message.key)
-        if self._read_only_mode.reason or not view.serves or not placement.stores:
+        if self.read_only_mode.reason or not view.serves or not placement.stores:
             self.ports.transport.send(member, WriteReply(message.id, Status.FENCED))
             return
         if self._storage.pages.defers(member, message, age_ms, message.key, message.body):
             return
         passed_on = _PassedOn(self, member, message, bucket, placement)
         try:
-            self._storage.merge(message.key, message.body, bucket, _committed, passed_on)
+            self._storage.merge(message.key, message.body, bucket, _PassedOn.on_committed, passed_on)
         except StorageError:
             passed_on.on_committed(False)
             return
@@ -245,23 +235,9 @@ class CrossRegionReplication:
             raise
         passed_on.start()
 
-    def keep_for(self, replica: int, passed_on: _PassedOn) -> None:
-        """Keep a hint for a replica in this region that has not acknowledged the record."""
-        self._keep(replica, passed_on.message.key, passed_on.message.body, passed_on.flags)
-
-    def version(self) -> int:
-        return self._view.version
-
-    def is_read_only(self) -> bool:
-        return bool(self._read_only_mode.reason)
-
 
 def _is_stored(found: Answers) -> bool:
     return any(one.status == Status.OK for one in found.values())
-
-
-def _committed(passed_on: _PassedOn, durable: bool) -> None:
-    passed_on.on_committed(durable)
 
 
 class _PassedOn:
@@ -295,7 +271,7 @@ class _PassedOn:
     def start(self) -> None:
         """Send the record to the usable replicas, and keep hints for the others."""
         far, message = self._far, self.message
-        write = Write(self.id, NEAR_TIMEOUT_MS, far.version(), message.key, message.body, self.flags)
+        write = Write(self.id, NEAR_TIMEOUT_MS, far.view.version, message.key, message.body, self.flags)
         for replica in self._awaited.copy():
             if not far.peers.usable(replica) or not far.ports.transport.send(replica, write):
                 self._answered(replica, False)
@@ -334,7 +310,7 @@ class _PassedOn:
         if stored:
             self._holders.append(replica)
         else:
-            self._far.keep_for(replica, self)
+            self._far.keep_hint(replica, self.message.key, self.message.body, self.flags)
 
     def _is_on_enough(self) -> bool:
         return all(sum([number in side for number in self._holders]) >= needed for side, needed in self._needed)
@@ -343,7 +319,7 @@ class _PassedOn:
         """Acknowledge once enough replicas have the record (hints do not count), or refuse if that cannot happen."""
         if self._committed is None:
             return
-        enough = self._committed and not self._far.is_read_only() and self._is_on_enough()
+        enough = self._committed and not self._far.read_only_mode.reason and self._is_on_enough()
         if self._origin and (enough or not self._awaited or not self._committed):
             status = Status.OK if enough else Status.FENCED
             self._far.ports.transport.send(self._origin, WriteReply(self.message.id, status))

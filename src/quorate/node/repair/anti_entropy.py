@@ -4,6 +4,7 @@ supports `quorate repair` and `quorate status`."""
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 from quorate.dynamo.repair.anti_entropy import TICK_MS, AntiEntropy
@@ -14,18 +15,17 @@ from quorate.node.groups.loads import Loads
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 
 
+@dataclass
 class _History:
     """The comparisons of one partition since this node started."""
 
-    def __init__(self) -> None:
-        self.compared_ms = self.peer = 0
-        """When the last complete comparison ended, in Unix milliseconds, and with which peer."""
-        self.differed_ms = 0
-        """When a comparison last moved records; 0 if none has."""
-        self.received = self.sent = 0
-
-    def row(self) -> tuple[int, int, int, int, int]:
-        return (self.compared_ms // 1000, self.peer, self.received, self.sent, self.differed_ms // 1000)
+    compared_ms: int = 0
+    """When the last complete comparison, with `peer`, ended, in Unix milliseconds."""
+    peer: int = 0
+    differed_ms: int = 0
+    """When a comparison last moved records; 0 if none has."""
+    received: int = 0
+    sent: int = 0
 
 
 class NodeAntiEntropy(AntiEntropy):
@@ -35,7 +35,6 @@ class NodeAntiEntropy(AntiEntropy):
         self, node: NodeContext, plan: PlanBootstrap, loads: Loads, delivers_to: Callable[[int], bool]
     ) -> None:
         super().__init__(node.parts, delivers_to)
-        self._node = node
         self._plan = plan
         self._loads = loads
         self._loads_epoch = -1
@@ -59,19 +58,6 @@ class NodeAntiEntropy(AntiEntropy):
 
     def release(self) -> None:
         self._held = False
-
-    def exchange(
-        self,
-        peer: int,
-        on_compared: Callable[[int, PartitionFigures], None],
-        bucket: bytes = b"",
-        wanted: Collection[tuple[int, int]] | None = None,
-        periodic: bool = False,
-    ) -> Exchange:
-        """Create an exchange with `peer`. If `bucket` is given, only that bucket's current contents are compared, and
-        not any that were deleted or replaced."""
-        stored = bucket and self._node.view.bucket_epochs.live(bucket)
-        return super().exchange(peer, on_compared, stored, wanted, periodic)
 
     # --- plans ---
 
@@ -127,7 +113,7 @@ class NodeAntiEntropy(AntiEntropy):
 
     def report(self) -> dict[str, Any]:
         """The part of `status` that shows how recently each partition was compared."""
-        trees, counters = self._node.storage.trees, self._ports.counters
+        trees, counters = self._parts.storage.trees, self._ports.counters
         shared = [
             (n, partition)
             for n in trees.schemes()
@@ -157,8 +143,9 @@ class NodeAntiEntropy(AntiEntropy):
     def _comparisons(self, n: int) -> list[dict[str, Any]]:
         """The history of the buckets with replica placement `n`. Partitions with equal figures share one entry."""
         groups: dict[tuple[int, int, int, int, int], list[int]] = {}
-        for partition, history in sorted(self._history[n].items()):
-            groups.setdefault(history.row(), []).append(partition)
+        for partition, one in sorted(self._history[n].items()):
+            row = (one.compared_ms // 1000, one.peer, one.received, one.sent, one.differed_ms // 1000)
+            groups.setdefault(row, []).append(partition)
         return [
             {
                 "partitions": ranges_text(partitions),

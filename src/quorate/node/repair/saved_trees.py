@@ -10,10 +10,10 @@ from __future__ import annotations
 import logging
 from array import array
 from collections.abc import Mapping, Sequence
+from struct import Struct
 from typing import Final
 
 import msgspec
-import xxhash
 
 from quorate.base.errors import StorageError
 from quorate.base.ports import Engine, Space, WriteOperation
@@ -22,6 +22,7 @@ from quorate.dynamo.repair.merkle import Forest
 from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.schemes import Scheme
 from quorate.dynamo.versions.storage import Storage
+from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)
 
@@ -30,8 +31,6 @@ _PREFIX_END: Final = b"tree;"
 _HEAD_KEY: Final = PREFIX + b"head"
 _FORMAT: Final = 3
 _DOCUMENTS_PER_BATCH: Final = 256
-_BIG_ENDIAN: Final = array("Q", [1]).tobytes()[-1] == 1
-"""True on a big-endian machine. The disk format is always little-endian, so data directories are portable."""
 
 
 class Shape(msgspec.Struct, frozen=True, array_like=True):
@@ -61,7 +60,8 @@ def start_trees(engine: Engine, trees: Trees) -> None:
     must write no records, or the saved copy would become stale."""
     may_load = engine.report.clean and not engine.report.fresh
     unhashed = load_trees(engine, shape_of(trees), trees.forests) if may_load else None
-    remove_trees(engine)
+    if saved := [key for key, _ in engine.scan(Space.META, PREFIX, _PREFIX_END)]:
+        engine.write([(Space.META, key, None) for key in saved])
     trees.start(unhashed)
 
 
@@ -91,12 +91,12 @@ def save_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest], unha
                 continue
             documents += 1
             key = _key(scheme, partition)
-            batch.append((Space.META, key, _sealed(key, _to_bytes(forest.leaves(partition)))))
+            batch.append((Space.META, key, sealed(_leaves_format(shape).pack(*forest.leaves(partition)), key)))
             if len(batch) >= _DOCUMENTS_PER_BATCH:
                 engine.write(batch)
                 batch = []
     head = msgspec.msgpack.encode(_Head(_FORMAT, shape, documents, list(unhashed)))
-    batch.append((Space.META, _HEAD_KEY, _sealed(_HEAD_KEY, head)))
+    batch.append((Space.META, _HEAD_KEY, sealed(head, _HEAD_KEY)))
     engine.write(batch)
 
 
@@ -106,8 +106,7 @@ def load_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest]) -> l
     Returns None if the documents are incomplete, damaged or of another shape. `forests` may then be partly filled.
     Raises `StorageError`.
     """
-    sealed = engine.get(Space.META, _HEAD_KEY)
-    raw = None if sealed is None else _opened(_HEAD_KEY, sealed)
+    raw = opened(engine.get(Space.META, _HEAD_KEY) or b"", _HEAD_KEY)
     if raw is None:
         return None
     try:
@@ -117,23 +116,16 @@ def load_trees(engine: Engine, shape: Shape, forests: Mapping[int, Forest]) -> l
     if head.format != _FORMAT or head.shape != shape:
         return None
     documents = 0
-    for key, sealed in engine.scan(Space.META, PREFIX, _PREFIX_END):
+    for key, stored in engine.scan(Space.META, PREFIX, _PREFIX_END):
         if key == _HEAD_KEY:
             continue
-        raw = _opened(key, sealed)
+        raw = opened(stored, key)
         if raw is None or len(raw) != 8 * shape.leaf_count:
             return None
         scheme, partition = divmod(int.from_bytes(key[len(PREFIX) :], "big"), 1 << 16)
-        forests[scheme].plant(partition, _from_bytes(raw))
+        forests[scheme].plant(partition, array("Q", _leaves_format(shape).unpack(raw)))
         documents += 1
     return head.unhashed if documents == head.documents else None
-
-
-def remove_trees(engine: Engine) -> None:
-    """Remove the saved trees, in a batch of their own. Raises `StorageError`."""
-    batch: list[WriteOperation] = [(Space.META, key, None) for key, _ in engine.scan(Space.META, PREFIX, _PREFIX_END)]
-    if batch:
-        engine.write(batch)
 
 
 def _key(scheme: Scheme, partition: int) -> bytes:
@@ -141,24 +133,5 @@ def _key(scheme: Scheme, partition: int) -> bytes:
     return PREFIX + scheme.to_bytes(6 if scheme >> 32 else 4, "big") + partition.to_bytes(2, "big")
 
 
-def _to_bytes(leaves: array[int]) -> bytes:
-    if _BIG_ENDIAN:
-        leaves = leaves[:]
-        leaves.byteswap()
-    return leaves.tobytes()
-
-
-def _from_bytes(raw: bytes) -> array[int]:
-    leaves = array("Q", raw)
-    if _BIG_ENDIAN:
-        leaves.byteswap()
-    return leaves
-
-
-def _sealed(key: bytes, document: bytes) -> bytes:
-    return xxhash.xxh3_64_digest(key + document) + document
-
-
-def _opened(key: bytes, sealed: bytes) -> bytes | None:
-    document = sealed[8:]
-    return document if xxhash.xxh3_64_digest(key + document) == sealed[:8] else None
+def _leaves_format(shape: Shape) -> Struct:
+    return Struct(f"<{shape.leaf_count}Q")

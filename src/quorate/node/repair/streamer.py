@@ -50,7 +50,6 @@ Range = tuple[bytes, bytes]
 
 
 def range_of(prefix: bytes) -> Range:
-    """The range of all storage keys that begin with `prefix`."""
     return prefix, prefix_end(prefix)
 
 

@@ -28,7 +28,7 @@ from quorate.node.membership.plans.risks import Risk, risks
 from quorate.node.membership.regions import tokens_by_member
 from quorate.node.pages.layout import are_paged, paged_in
 from quorate.node.reports.messages import StatusReply, StatusRequest
-from quorate.node.reports.region_lag import RegionLag, regions_document
+from quorate.node.reports.region_lag import region_lags, regions_document
 from quorate.node.store import Admin
 from quorate.storage.envelope import digest_of
 
@@ -72,7 +72,6 @@ class Inspection(Component):
         self._transfer = transfer
         self._out_of_touch = out_of_touch
         self._lacking = lacking
-        self._region_lag = RegionLag(node)
         self.last_backup_s = 0
         """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
         server."""
@@ -91,7 +90,7 @@ class Inspection(Component):
         if state == "up" and not self._view.serves:
             state, reason = "waiting", self._rings.why_not_serving
         reason = "; ".join(filter(None, [reason, self._out_of_touch(), self._peers.clocks.notice]))
-        regions = self._region_lag.report()
+        regions = region_lags(self._node)
         connected = [number for number in self._view.other_numbers if self._ports.transport.connected(number)]
         return {
             "name": self._peers.names([self._ports.number])[0],
@@ -133,7 +132,6 @@ class Inspection(Component):
         }
 
     def _free_fraction(self) -> float:
-        """The free share of the disk; 0 if the disk is gone."""
         try:
             return round(self._ports.engine.free_fraction(), 4)
         except StorageError:

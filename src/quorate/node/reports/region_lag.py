@@ -9,45 +9,30 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.members import Member
-from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.regions import members_by_region
 
 Document = dict[str, Any]
 
 
-class RegionLag(Component):
-    """Measures the lag of each other region behind this node's writes."""
+def region_lags(node: NodeContext) -> dict[str, Document]:
+    """The lag of each other region: `delay_ms` for a write to reach it (null if unknown), the number of `hints` that
+    this node holds for it, and the age of the oldest in `hints_s`."""
+    return {region: _lag_of(node, region) for region in node.view.regions if region != node.view.region}
 
-    def __init__(self, node: NodeContext) -> None:
-        super().__init__(node)
-        self._clock = node.ports.clock
-        self._cross_region = node.cross_region
-        self._hints = node.storage.hints
 
-    def report(self) -> dict[str, Document]:
-        """The lag of each other region: `delay_ms` for a write to reach it (null if unknown), the number of `hints`
-        that this node holds for it, and the age of the oldest in `hints_s`."""
-        own = self._view.region
-        return {region: self._about(region) for region in self._view.regions if region != own}
-
-    def _about(self, region: str) -> Document:
-        members = [number for number, name in self._view.region_of.items() if name == region]
-        delays = [found for number in members if (found := self._delay_ms(number)) is not None]
-        kept = [self._hints.by_replica[number] for number in members if number in self._hints.by_replica]
-        now_ms = self._clock.monotonic_ms()
-        return {
-            "delay_ms": _median(delays),
-            "hints": sum(count.hints for count in kept),
-            "hints_s": round((now_ms - min(count.since_ms for count in kept)) / 1000, 1) if kept else 0.0,
-        }
-
-    def _delay_ms(self, member: int) -> float | None:
-        """How long a write sent to `member` takes to be stored in its region. None if unmeasured or unreachable."""
-        delay_ms = self._cross_region.delays_ms.get(member)
-        if delay_ms is None or not self._peers.usable(member):
-            return None
-        return max(0.0, delay_ms - self._peers.detector.distance_ms(member) / 2)
+def _lag_of(node: NodeContext, region: str) -> Document:
+    members = [number for number, name in node.view.region_of.items() if name == region]
+    confirmed_ms, hints = node.cross_region.delays_ms, node.storage.hints.by_replica
+    measured = [number for number in members if number in confirmed_ms and node.peers.usable(number)]
+    delays = [max(0.0, confirmed_ms[number] - node.peers.detector.distance_ms(number) / 2) for number in measured]
+    kept = [hints[number] for number in members if number in hints]
+    now_ms = node.ports.clock.monotonic_ms()
+    return {
+        "delay_ms": _median(delays),
+        "hints": sum(count.hints for count in kept),
+        "hints_s": round((now_ms - min(count.since_ms for count in kept)) / 1000, 1) if kept else 0.0,
+    }
 
 
 def _median(delays_ms: list[float]) -> float | None:

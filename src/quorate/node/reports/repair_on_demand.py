@@ -125,7 +125,8 @@ class Repair(Component):
             if not self._peers.usable(member):
                 peer.update(state="unreachable", reason="it is not connected, or does not answer")
                 return
-            exchange = self._anti_entropy.exchange(member, self._note, self._bucket)
+            stored = self._bucket and self._view.bucket_epochs.live(self._bucket)
+            exchange = self._anti_entropy.exchange(member, self._note, stored)
             received, sent = peer["received"], peer["sent"]
             self._show(peer, exchange.figures, received, sent)
             figures = await self._anti_entropy.exchange_with(member, exchange)

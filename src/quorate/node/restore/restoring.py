@@ -40,8 +40,8 @@ from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.buckets.bucket_epochs import NOT_STAGED
+from quorate.node.buckets.conversion import without_revived
 from quorate.node.buckets.conversion_rules import revives_elements, settled
-from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, encode_register, trace_in
 from quorate.node.context import NodeContext
@@ -192,7 +192,7 @@ class Restoring:
 
     async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
         """Remove the expired collection elements that would reappear in a bucket that keeps only a key's latest sibling
-        (`node.buckets.revived_elements`). False if that fails."""
+        (`node.buckets.conversion`). False if that fails."""
         for write in writes:
             if write.reviving is not None:
                 record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)

@@ -18,6 +18,7 @@ from __future__ import annotations
 import logging
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -40,7 +41,7 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.fair_share import FairShare
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import Wait, admission, pause, run, survive
+from quorate.net.waits import admission, pause, run, survive
 from quorate.node.component import Component
 from quorate.node.consensus.registers import pending_in
 from quorate.node.context import NodeContext
@@ -102,8 +103,8 @@ class TombstoneCollector(Component):
         """Maps (leading member, stamp) to the monotonic time at which this node confirmed that batch's first round."""
         self._prevented_by: list[int] = []
         """The members that did not confirm the last attempted collection."""
-        dispatch = node.peers.dispatch
-        dispatch.register({CollectAsk: self.on_ask, Collect: self.on_collect, CollectReply: dispatch.on_reply})
+        dispatch, on_request = node.peers.dispatch, partial(self._requests.add, self._answer)
+        dispatch.register({CollectAsk: on_request, Collect: on_request, CollectReply: dispatch.on_reply})
 
     def stop(self) -> None:
         """Drop the queued requests, because the store is about to be closed."""
@@ -215,7 +216,7 @@ class TombstoneCollector(Component):
         for member in others:
             confirmed = _confirmed(found, member)
             places = [place for place in places if place in confirmed]
-        return [entries[place] for place in places] if await self._synced() else []
+        return [entries[place] for place in places] if await self._storage.commits.committed(synced=True) else []
 
     def _others(self) -> Sequence[int]:
         """The other members that must confirm: all of them, reachable or not."""
@@ -260,7 +261,8 @@ class TombstoneCollector(Component):
         def order(number: int) -> PeerMessage:
             return Collect(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries, whole)
 
-        silent = [member for member in self._replicas(entries) if member != self._ports.number]
+        replicas = dict.fromkeys(member for _, members, _ in self._runs(entries) for member in members)
+        silent = [member for member in replicas if member != self._ports.number]
         for attempt in range(COLLECT_ATTEMPTS_MAX):
             if attempt:
                 await pause(self._ports, _RETRY_INTERVAL_MS)
@@ -270,60 +272,49 @@ class TombstoneCollector(Component):
                 return
         self._ports.count("collections_missed", len(silent))
 
-    def _replicas(self, entries: Sequence[Entry]) -> list[int]:
-        """The members that replicate any of `entries`."""
-        return list(dict.fromkeys(member for _, replicas, _ in self._runs(entries) for member in replicas))
-
-    def _synced(self) -> Wait[bool]:
-        """Wait until all writes so far are on the disk. False if the disk has failed."""
-        return Wait(lambda resume: self._storage.commits.wait(True, lambda _, durable: resume(durable), None))
-
     # --- every member ---
 
-    def on_ask(self, member: int, message: CollectAsk, age_ms: float) -> None:
-        self._requests.add(self._answer, member, message, age_ms)
+    def _answer(self, member: int, message: CollectAsk | Collect, age_ms: float) -> None:
+        if message.remaining_ms <= age_ms:
+            self._ports.count("expired_requests_dropped")
+        else:
+            run(self._reply_to(member, message), partial(self._peers.send, member))
 
-    def on_collect(self, member: int, message: Collect, age_ms: float) -> None:
-        self._requests.add(self._obey, member, message, age_ms)
-
-    def _answer(self, member: int, message: CollectAsk, age_ms: float) -> None:
-        """Answer a `CollectAsk`. A confirmation is sent only after an fsync, because a power failure could otherwise
-        bring back an older copy."""
-        if not self._admits(member, message, age_ms):
-            return
+    async def _reply_to(self, member: int, message: CollectAsk | Collect) -> CollectReply:
+        if (status := self._refusal(message)) != Status.OK:
+            return CollectReply(message.id, status, [])
         try:
-            reply = self._consider(member, message)
+            if isinstance(message, Collect):
+                reply = CollectReply(
+                    message.id, Status.OK, self._remove(message.entries, message.horizon_ms, message.whole)
+                )
+                is_stored = await self._storage.commits.committed(synced=False)
+            else:
+                reply = self._consider(member, message)
+                # Confirm only after an fsync, or a power failure could bring back an older copy.
+                is_stored = not reply.places or await self._storage.commits.committed(synced=True)
         except StorageError:
-            reply = CollectReply(message.id, Status.FENCED, [])
-        if not reply.places:
-            self._ports.transport.send(member, reply)
-            return
-
-        def synced(_: object, durable: bool) -> None:
-            self._ports.transport.send(member, reply if durable else CollectReply(message.id, Status.FENCED, []))
-
-        self._storage.commits.wait(True, synced, None)
+            is_stored = False
+        return reply if is_stored else CollectReply(message.id, Status.FENCED, [])
 
     def _consider(self, member: int, message: CollectAsk) -> CollectReply:
         """Compute this node's answer to a `CollectAsk`. The caller must fsync before it uses the answer. Raises
         `StorageError`."""
-        partitions, stamp = partitions_of(message.entries), message.stamp
+        partitions, stamp, stamps = partitions_of(message.entries), message.stamp, self._storage.stamps
         now_ms = self._ports.clock.monotonic_ms()
         if self._guests():
             return CollectReply(message.id, Status.NOT_READY, [])
         if message.again:
             quiet_ms = now_ms - self._confirmed_ms.pop((member, stamp), now_ms)
-            if quiet_ms < _QUIET_SHARE * self._ports.options.collect_quiet_ms or not self._storage.stamps.has(
-                partitions, stamp
-            ):
+            if quiet_ms < _QUIET_SHARE * self._ports.options.collect_quiet_ms or not stamps.has(partitions, stamp):
                 return CollectReply(message.id, Status.NOT_READY, [])
-        elif not self._storage.stamps.may_confirm(partitions, stamp):
-            return CollectReply(message.id, Status.NOT_READY, [], self._storage.stamps.latest_ms(partitions))
+        elif not stamps.may_confirm(partitions, stamp):
+            return CollectReply(message.id, Status.NOT_READY, [], stamps.latest_ms(partitions))
         places = self._confirmable(message.entries, message.horizon_ms, message.whole)
         if places and message.again:
-            self._storage.stamps.conclude(partitions, stamp)
+            stamps.conclude(partitions, stamp)
         elif places:
-            self._storage.stamps.confirm(partitions, stamp)
+            stamps.confirm(partitions, stamp)
             self._remember(member, stamp, now_ms)
         return CollectReply(message.id, Status.OK, places)
 
@@ -334,43 +325,19 @@ class TombstoneCollector(Component):
         while len(remembered) > COLLECT_PROOFS_REMEMBERED_MAX or next(iter(remembered.values())) < oldest_ms:
             remembered.popitem(last=False)
 
-    def _obey(self, member: int, message: Collect, age_ms: float) -> None:
-        """Handle a `Collect`: remove the confirmed records that this node still holds unchanged."""
-        if not self._admits(member, message, age_ms):
-            return
-        try:
-            places = self._remove(message.entries, message.horizon_ms, message.whole)
-        except StorageError:
-            self._ports.transport.send(member, CollectReply(message.id, Status.FENCED, []))
-            return
-
-        def written(_: object, durable: bool) -> None:
-            status = Status.OK if durable else Status.FENCED
-            self._ports.transport.send(member, CollectReply(message.id, status, places if durable else []))
-
-        self._storage.commits.wait(False, written, None)
-
-    def _admits(self, member: int, message: CollectAsk | Collect, age_ms: float) -> bool:
-        """True if the request may be processed. If False, this method has already sent a refusal, or the request has
-        expired and needs no reply."""
-        if message.remaining_ms <= age_ms:
-            self._ports.count("expired_requests_dropped")
-            return False
-        status = Status.OK
+    def _refusal(self, message: CollectAsk | Collect) -> Status:
+        """The reason why this node refuses the request, or OK."""
         if message.ring_version != self._view.version:
-            status = Status.STALE_RING
-        elif self._read_only_mode.broken:
-            status = Status.FENCED
-        elif self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
-            status = Status.OVERLOADED
-        elif message.horizon_ms > self.horizon_ms() + self._ports.options.clock_skew_max_ms:
-            # Refuse: the sender's horizon is well ahead of this node's, so one of the two clocks is wrong.
+            return Status.STALE_RING
+        if self._read_only_mode.broken:
+            return Status.FENCED
+        if self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
+            return Status.OVERLOADED
+        if message.horizon_ms > self.horizon_ms() + self._ports.options.clock_skew_max_ms:
+            # The sender's horizon is well ahead of this node's, so one of the two clocks is wrong.
             self._ports.count("collections_refused_by_clock")
-            status = Status.NOT_READY
-        if status != Status.OK:
-            self._ports.transport.send(member, CollectReply(message.id, status, []))
-            return False
-        return True
+            return Status.NOT_READY
+        return Status.OK
 
     def _confirmable(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
         """The indexes of the `entries` of which this node has no older copy. Raises `StorageError`.

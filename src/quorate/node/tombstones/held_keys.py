@@ -7,14 +7,17 @@ removes those that no replica holds, because they may have been deleted since (`
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from quorate.base.errors import DamagedRecord, PeerError, StorageError
 from quorate.base.limits import HOLDS_ENTRIES_MAX, IN_FLIGHT_REQUESTS_MAX
 from quorate.net.messages import Status
+from quorate.net.waits import run
 from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import NONE, Stamps
+from quorate.node.tombstones.waiting_proofs import partitions_of
 
 
 class HeldKeys(Component):
@@ -33,38 +36,27 @@ class HeldKeys(Component):
             raise PeerError(f"a peer asked about {len(message.entries)} keys at once; {HOLDS_ENTRIES_MAX} are allowed")
         if message.remaining_ms <= age_ms:
             self._ports.count("expired_requests_dropped")
-            return
-        if message.ring_version != self._view.version:
-            if self._rings.admits(member, message, age_ms) is False:
-                self._ports.transport.send(member, HoldsReply(message.id, Status.STALE_RING, []))
-            return
-        if (
-            self._read_only_mode.broken
-            or not self._view.serves
-            or self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX
-        ):
-            self._ports.transport.send(member, HoldsReply(message.id, Status.FENCED, []))
-            return
-        partitions = dict.fromkeys(int.from_bytes(key[:2], "big") for key, _ in message.entries)
+        elif message.ring_version == self._view.version:
+            run(self._reply_to(message), partial(self._peers.send, member))
+        elif self._rings.admits(member, message, age_ms) is False:
+            self._peers.send(member, HoldsReply(message.id, Status.STALE_RING, []))
+
+    async def _reply_to(self, message: HoldsAsk) -> HoldsReply:
+        commits, refusal = self._storage.commits, HoldsReply(message.id, Status.FENCED, [])
+        if self._read_only_mode.broken or not self._view.serves or commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
+            return refusal
+        partitions = partitions_of(message.entries)
         if message.stamp:
             self._meet(dict.fromkeys(partitions, (0, message.stamp)))
         if not all(self._can_tell(partition, bool(message.stamp)) for partition in partitions):
             confirmed = min(self._storage.stamps.stamps.get(partition, NONE)[0] for partition in partitions)
-            self._ports.transport.send(member, HoldsReply(message.id, Status.NOT_READY, [], confirmed))
-            return
+            return HoldsReply(message.id, Status.NOT_READY, [], confirmed)
         try:
             places = [place for place, (key, digest) in enumerate(message.entries) if self._holds(key, digest)]
         except StorageError:
-            self._ports.transport.send(member, HoldsReply(message.id, Status.FENCED, []))
-            return
-
-        def synced(_: object, durable: bool) -> None:
-            # Reply only after the fsync: the peer may delete its own copies of the listed records, so ours must be
-            # durable.
-            status = Status.OK if durable else Status.FENCED
-            self._ports.transport.send(member, HoldsReply(message.id, status, places if durable else []))
-
-        self._storage.commits.wait(True, synced, None)
+            return refusal
+        # Reply only after an fsync, because the peer may then delete its own copies of the listed records.
+        return HoldsReply(message.id, Status.OK, places) if await commits.committed(synced=True) else refusal
 
     def _can_tell(self, partition: int, strictly: bool) -> bool:
         """True if this node's answer for `partition` can be trusted.

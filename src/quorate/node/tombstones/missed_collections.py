@@ -83,19 +83,15 @@ class MissedCollections(Component):
         self._properties = node.view.metadata.read_table().all_properties()
         """The properties of the buckets in the previous ring."""
         self._version = node.view.version
-        self._missed_conversion = False
-        """True if this store may have missed a bucket leaving `conflicts=none`, or the ring forgetting a deleted
-        bucket. All partitions must then be cleaned."""
-        self._missed_plan = False
-        self._missed_freeing = False
+        self._missed: list[bytes] = []
+        """The stored flags that are set. Each marks a missed change of buckets, so all partitions must be cleaned."""
 
     def start(self) -> None:
         """Resume an interrupted cleaning, once peers have had time to connect. Raises `StorageError`."""
         self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
-        self._missed_conversion = self._ports.engine.get(Space.META, CONVERSION_KEY) is not None
-        self._missed_plan = self._ports.engine.get(Space.META, PLAN_KEY) is not None
-        self._missed_freeing = self._ports.engine.get(Space.META, FREEING_KEY) is not None
-        missed = range(self._view.ring.partitions) if self._missed_conversion else self._storage.stamps.missed
+        flags = (CONVERSION_KEY, PLAN_KEY, FREEING_KEY)
+        self._missed = [flag for flag in flags if self._ports.engine.get(Space.META, flag) is not None]
+        missed = range(self._view.ring.partitions) if self._missed else self._storage.stamps.missed
         self._hold_back(list(missed))
 
     def on_ring(self) -> None:
@@ -109,13 +105,11 @@ class MissedCollections(Component):
         planned = holds_any and self._view.is_member and version < (self._view.metadata.last_conversion or 0)
         if not (converted or planned or freed):
             return
-        self._missed_conversion = True
-        self._missed_plan |= planned
-        self._missed_freeing |= freed
+        flags = [flag for flag, is_set in ((CONVERSION_KEY, True), (PLAN_KEY, planned), (FREEING_KEY, freed)) if is_set]
+        self._missed += [flag for flag in flags if flag not in self._missed]
         try:
             self._hold_back(list(range(self._view.ring.partitions)))
-            keys = {CONVERSION_KEY: True, PLAN_KEY: planned, FREEING_KEY: freed}
-            self._ports.engine.write([(Space.META, key, b"1") for key, missed in keys.items() if missed])
+            self._ports.engine.write([(Space.META, flag, b"1") for flag in flags])
         except StorageError as error:
             log.error("could not record that this store has missed a change of buckets: %s", error)
 
@@ -161,7 +155,7 @@ class MissedCollections(Component):
             log.warning(
                 "this store is an older copy of itself: %s without it in %d of %d partitions, "
                 "which are compared with the other replicas before they are used",
-                "buckets were changed" if self._missed_conversion else "deleted data was forgotten",
+                "buckets were changed" if self._missed else "deleted data was forgotten",
                 len(partitions),
                 self._view.ring.partitions,
             )
@@ -181,7 +175,7 @@ class MissedCollections(Component):
         return True
 
     async def _until_caught_up(self) -> None:
-        while (self._storage.stamps.missed or self._missed_conversion) and not self._streamer.stopped:
+        while (self._storage.stamps.missed or self._missed) and not self._streamer.stopped:
             is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring
             if is_due and not self._read_only_mode.broken:
                 await survive(self._ports, self._look())
@@ -195,15 +189,10 @@ class MissedCollections(Component):
                 if await self._without_old_copies(partition):
                     self._release(partition)
             self._catch_up()
-            if self._missed_conversion and not self._bootstrap.held_back:
-                # Clear the flag through the commit queue, so that it cannot reach the disk before the removals of the
-                # old records.
-                self._storage.commits.put_meta(CONVERSION_KEY, None)
-                if self._missed_freeing:
-                    self._storage.commits.put_meta(FREEING_KEY, None)
-                if self._missed_plan:
-                    self._storage.commits.put_meta(PLAN_KEY, None)
-                self._missed_conversion = self._missed_plan = self._missed_freeing = False
+            if self._missed and not self._bootstrap.held_back:
+                # Use the commit queue, so that the flags stay on disk until the old records are removed.
+                while self._missed:
+                    self._storage.commits.put_meta(self._missed.pop(), None)
                 self._storage.commits.wait(False, no_waiter, None)
         except StorageError as error:
             log.error("old copies could not be looked for: %s", error)
@@ -219,11 +208,8 @@ class MissedCollections(Component):
     def _catch_up(self) -> None:
         """Record that a partition no longer misses any collection, once it has been cleaned and has finished
         bootstrapping."""
-        done = [
-            p
-            for p in self._storage.stamps.missed
-            if p not in self._bootstrap.held_back and p not in self._bootstrap.partitions
-        ]
+        busy = self._bootstrap.held_back.keys() | self._bootstrap.partitions.keys()
+        done = [partition for partition in self._storage.stamps.missed if partition not in busy]
         for partition in done:
             self._storage.stamps.catch_up(partition)
         if done:
@@ -250,17 +236,20 @@ class MissedCollections(Component):
         key, body = copy.key, copy.body
         if not is_storage_key(key, self._view.ring.partitions):
             return False
-        if self._missed_freeing and bucket_name(bucket_of_storage_key(key)) not in self._view.bucket_epochs.buckets:
+        if (
+            FREEING_KEY in self._missed
+            and bucket_name(bucket_of_storage_key(key)) not in self._view.bucket_epochs.buckets
+        ):
             return True
         try:
-            if self._missed_conversion and self._has_old_ballot(key, decode_register(body).ballot):
+            if self._missed and self._has_old_ballot(key, decode_register(body).ballot):
                 return True
             return may_be_collected(decode_record(body), self._storage.stamps.missed.get(key[0] << 8 | key[1], 0))
         except msgspec.DecodeError:
             return False  # Keep the undecodable record. The periodic scan of all records (`sweep`) logs it.
 
     def _has_old_ballot(self, key: bytes, ballot: Ballot) -> bool:
-        precedes_plan = self._missed_plan and ballot.ring_version < (self._view.metadata.last_conversion or 0)
+        precedes_plan = PLAN_KEY in self._missed and ballot.ring_version < (self._view.metadata.last_conversion or 0)
         return ballot != NO_BALLOT and (precedes_plan or not self._view.bucket_of(key).serialised)
 
     async def _remove_unheld(self, partition: int, old: list[Copy]) -> bool:

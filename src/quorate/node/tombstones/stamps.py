@@ -19,7 +19,7 @@ Invariant: a store confirms stamps only in ascending order, so `confirmed` cover
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 Stamps = tuple[int, int]
@@ -49,7 +49,8 @@ def number_of(stamp: int) -> int:
 
 
 class CollectionStamps:
-    def __init__(self, stored: Mapping[int, Stamps]) -> None:
+    def __init__(self, stored: Mapping[int, Stamps], save: Callable[[int, Stamps], None] = lambda *_: None) -> None:
+        self._save = save
         self.stamps = dict(stored)
         """Maps a partition to its (confirmed, collected) stamps. Partitions without stamps are absent."""
         self._latest_ms = {partition: max(map(time_of, pair)) for partition, pair in stored.items()}
@@ -92,7 +93,7 @@ class CollectionStamps:
         for partition in partitions:
             confirmed, collected = self.stamps.get(partition, NONE)
             assert confirmed < stamp, "stamps are confirmed in ascending order"
-            self.stamps[partition] = stamp, collected
+            self._set(partition, (stamp, collected))
         self.heard(partitions, time_of(stamp))
 
     def conclude(self, partitions: Iterable[int], stamp: int) -> None:
@@ -101,7 +102,7 @@ class CollectionStamps:
         for partition in partitions:
             confirmed, collected = self.stamps.get(partition, NONE)
             assert confirmed >= stamp, "a collection follows its proof"
-            self.stamps[partition] = confirmed, max(collected, stamp)
+            self._set(partition, (confirmed, max(collected, stamp)))
 
     def meet(self, theirs: Mapping[int, Stamps], number: int) -> list[int]:
         """Merge a peer's stamps, and return the partitions in which the peer knew of a later collection.
@@ -117,7 +118,7 @@ class CollectionStamps:
             latest = pair[1]
             if latest <= collected or latest >> TIME_BITS < number:
                 continue
-            self.stamps[partition] = confirmed, latest
+            self._set(partition, (confirmed, latest))
             news.append(partition)
             if latest > confirmed:
                 self.missed[partition] = latest
@@ -135,10 +136,15 @@ class CollectionStamps:
             known = theirs.get(partition, NONE)[1]
             if own != known and max(own, known) >> TIME_BITS <= FOUNDER and partition not in self.missed:
                 differing.append(partition)
-        self.stamps.update(dict.fromkeys(differing, NONE))
+        for partition in differing:
+            self._set(partition, NONE)
         return differing
 
     def catch_up(self, partition: int) -> None:
         """Record that this store no longer holds anything that the missed collection in `partition` removed."""
         collected = self.missed.pop(partition)
-        self.stamps[partition] = collected, collected
+        self._set(partition, (collected, collected))
+
+    def _set(self, partition: int, stamps: Stamps) -> None:
+        self.stamps[partition] = stamps
+        self._save(partition, stamps)

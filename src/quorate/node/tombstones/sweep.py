@@ -21,11 +21,10 @@ from typing import Any
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import split_storage_key, storage_key
+from quorate.base.keyspace import storage_key
 from quorate.base.limits import (
     COLLECT_BATCH_ENTRIES,
     COLLECT_TIMEOUT_MS,
-    HOLDS_ENTRIES_MAX,
     SCAN_CHUNK_BYTES,
     SCAN_RECORDS_PER_OPERATION,
     SWEEP_CHUNK_RECORDS,
@@ -60,7 +59,6 @@ class Sweep(Component):
 
     def __init__(self, node: NodeContext, collector: TombstoneCollector) -> None:
         super().__init__(node)
-        self._background = node.load.background
         self._streamer = RangeStreamer(node.parts)
         self._collector = collector
         self._batches = {False: Batch(False), True: Batch(True)}
@@ -177,7 +175,8 @@ class Sweep(Component):
         strays: list[Entry] = []
         for copy in chunk.copies:
             try:
-                bucket, placement = self._placed(copy.key)
+                bucket = self._view.bucket_of(copy.key)
+                placement = bucket.placement_of(copy.key)
                 if not placement.stores:
                     if self._note_stray(copy.key):
                         strays.append((copy.key, copy.digest))
@@ -240,15 +239,9 @@ class Sweep(Component):
             return False
         try:
             stays = self._storage.lone_spans.holds(key) or self._storage.withheld.holds(key)
-            return not self._placed(key)[1].stores and not stays
+            return not self._view.placement_of(key).stores and not stays
         except IndexError:
             return False
-
-    def _placed(self, key: bytes) -> tuple[BucketView, Placement]:
-        """The bucket and the replicas of a storage key. Raises `IndexError` if the key is malformed."""
-        partition, bucket, _ = split_storage_key(key)
-        view = self._view.bucket(bucket)
-        return view, view.placements[partition]
 
     # --- buckets that keep only the last write from now on ---
 
@@ -348,21 +341,19 @@ class Sweep(Component):
         ]
 
     async def _hand_over(self, entries: list[Entry]) -> None:
-        """Send strays to their replicas, and remove them here.
+        """Send the strays of one chunk to their replicas, and remove them here.
 
         It stops if the ring changes: this node may be a replica again, and its bootstrap may rely on these records.
         """
         version = self._view.version
         groups: dict[tuple[int, ...], list[Entry]] = {}
         for entry in filter(lambda found: self._drops(found[0]), entries):
-            groups.setdefault(self._placed(entry[0])[1].all_replicas, []).append(entry)
+            groups.setdefault(self._view.placement_of(entry[0]).all_replicas, []).append(entry)
         for replicas, group in groups.items():
-            for first in range(0, len(group), HOLDS_ENTRIES_MAX):
-                batch = group[first : first + HOLDS_ENTRIES_MAX]
-                await admission(self._ports, self._background, 1 + len(batch) // SCAN_RECORDS_PER_OPERATION)
-                if self._view.version != version:
-                    return
-                await self._ask_holders(replicas, batch, version)
+            await admission(self._ports, self._load.background, 1 + len(group) // SCAN_RECORDS_PER_OPERATION)
+            if self._view.version != version:
+                return
+            await self._ask_holders(replicas, group, version)
 
     async def _ask_holders(self, replicas: tuple[int, ...], batch: list[Entry], version: int) -> None:
         """Send each record of `batch` to the replicas that lack it, and remove it when enough of them hold it."""
@@ -379,8 +370,8 @@ class Sweep(Component):
 
     async def _give(self, replicas: list[int], key: bytes, digest: int) -> bool:
         """Send a stray to the `replicas` that lack it. True if none of them needs it any more."""
-        await admission(self._ports, self._background, 1)
-        bucket, placement = self._placed(key)
+        await admission(self._ports, self._load.background, 1)
+        bucket, placement = self._view.bucket_of(key), self._view.placement_of(key)
         try:
             stored = self._storage.records.read_written(key, remember=False)
         except DamagedRecord:

@@ -91,7 +91,6 @@ def hash_random(password: bytes, salt: bytes) -> PasswordHash:
 
 
 def matching_random(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
-    """Return the SHA-256 hash among `hashes` that matches `password`, or None."""
     return _matching(password, [known for known in hashes if known.kind == "sha256"], hash_random)
 
 
@@ -115,7 +114,6 @@ def _matching(
 
 
 def check_password(password: str) -> None:
-    """Raise `CallerError` if a chosen password is too short or too long."""
     if len(password) < PASSWORD_LENGTH_MIN or len(password.encode()) > PASSWORD_BYTES_MAX:
         raise CallerError(f"a password has at least {PASSWORD_LENGTH_MIN} characters; this one has {len(password)}")
 

@@ -102,8 +102,7 @@ def ignore_ring_versions(patches: Patches) -> None:
         as_of_now(Replica, name, lambda self: self._view)
     as_of_now(Scanner, "on_scan", lambda self: self._view)
     as_of_now(ForwardTarget, "on_forward", lambda self: self._parts.view)
-    for name in ("_answer", "_obey"):
-        as_of_now(TombstoneCollector, name, lambda self: self._view)
+    as_of_now(TombstoneCollector, "_answer", lambda self: self._view)
     for name in ("on_tree_roots", "on_tree_sums", "on_leaf_keys"):
         as_of_now(ExchangeResponder, name, lambda self: self._view)
 
@@ -139,7 +138,7 @@ def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
         if transition is None or transition.stage != Stage.READ_NEW:
             return
         for key, _ in list(self._ports.engine.scan(Space.DATA, b"", b"\xff\xff\xff")):
-            sides = self._placed(key)[1].sides
+            sides = self._view.placement_of(key).sides
             stored = self._storage.records.read(key)
             if sides and self._ports.number not in sides[1] and stored is not None:
                 self._storage.records.remove(key, stored[0], _nobody, None)

@@ -83,5 +83,5 @@ def writes_to_other_regions_are_sent_once(patches: Patches) -> None:
     def keep(self: Any, home: int, key: bytes, body: bytes, flags: int) -> None:
         self.ports.count("hints_lost")
 
-    patches.replace(CrossRegionReplication, "_keep", keep)
+    patches.replace(CrossRegionReplication, "keep_hint", keep)
     stop_comparing(patches)

@@ -245,7 +245,7 @@ def test_an_generation_that_nothing_is_above_does_no_harm() -> None:
 
 def test_the_sequence_runs_over_into_the_next_generation() -> None:
     gossip = node(1, PAIR)
-    gossip._own = replace(gossip.own, sequence=SEQUENCE_MAX)
+    gossip.own = replace(gossip.own, sequence=SEQUENCE_MAX)
     assert gossip.announce(replace(gossip.own.facts, leaving=True))
     assert (gossip.own.generation, gossip.own.sequence) == (1_001, 0)
 

@@ -106,7 +106,7 @@ def test_with_w_each_replicas_before_and_after_a_plan_count_in_other_regions() -
             number=1, transport=SimpleNamespace(send=lambda target, message: said.append(message.status))
         ),
         peers=SimpleNamespace(requests=SimpleNamespace(open=lambda *_: 7, close=lambda _: None)),
-        is_read_only=lambda: False,
+        read_only_mode=SimpleNamespace(reason=""),
     )
     placement = SimpleNamespace(sides=((1, 2, 3), (1, 4, 5)), neighbours=(2, 3, 4, 5))
     bucket = SimpleNamespace(w=2, flags=0, needed=lambda w, placement: (2, 2))

@@ -111,7 +111,9 @@ def test_a_removal_that_names_a_key_twice_keeps_the_trees_exact() -> None:
     found = node.storage.records.read(key)
     assert found is not None
     entries = [(key, found[0])] * 2
-    node.collector.on_collect(2, Collect(1, 1_000, node.view.version, node.collector.horizon_ms(), entries, True), 0.0)
+    node.peers.dispatch.deliver(
+        2, Collect(1, 1_000, node.view.version, node.collector.horizon_ms(), entries, True), 0.0
+    )
     cluster.world.run(1)
     assert stored(cluster) == 0 and node.storage.trees.empty()
 

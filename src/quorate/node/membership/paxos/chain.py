@@ -71,7 +71,6 @@ class RingChain:
 
     @property
     def memory(self) -> Memory:
-        """How much this node remembers of its votes."""
         return Memory(self._ledger.now.memory)
 
     @property
@@ -120,13 +119,8 @@ class RingChain:
         return self._ledger.hold(verdict) if rests_on_disk else self._ledger.free(verdict)
 
     def news_for(self, known: RingId) -> RingValue | None:
-        """Return the confirmed ring if it is newer than `known`, or else None."""
         ring = self.confirmed
         return ring if ring.position > known.position else None
-
-    def behind(self, known: RingId) -> bool:
-        """True if `known`, a peer's ring, is newer than this node's."""
-        return known.position > self.ring.position
 
     def on_prepare(self, sender: int, message: Prepare) -> Held[Reply]:
         """Adopt the ring that the message brings, if any, and let the acceptor answer. Raises `PeerError`."""

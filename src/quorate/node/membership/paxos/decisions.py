@@ -95,7 +95,6 @@ class RingDecisions(Component):
 
     @property
     def deciding(self) -> bool:
-        """True while this node is proposing a change."""
         return self._current is not None
 
     def decide(self, change: Change, done: Decided) -> None:
@@ -243,7 +242,6 @@ class RingDecisions(Component):
             self._ended(proposer.outcome)
 
     def on_reply(self, member: int, reply: Reply) -> None:
-        """Pass a voter's promise, assent or refusal to the current attempt."""
         proposer = self._proposer
         if proposer is not None:
             self._send(proposer.on_reply(member, reply))

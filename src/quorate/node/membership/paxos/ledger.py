@@ -97,7 +97,6 @@ class Ledger:
         return Held(self, reply, 0)
 
     def taken(self) -> tuple[LedgerState, int]:
-        """Return the current state and its serial number."""
         return self.now, self._serial
 
     def is_durable(self, serial: int) -> bool:

@@ -125,7 +125,6 @@ class Proposer:
         return self._assents is not None and self.outcome is None
 
     def on_timeout(self) -> None:
-        """End the attempt as LATE, unless it has ended already."""
         if self.outcome is None:
             self.outcome = Outcome(End.LATE, self._highest, abstaining=tuple(self._abstaining))
 

@@ -82,7 +82,6 @@ def listed(names: Sequence[bytes]) -> str:
 
 
 def shown_bucket(name: bytes) -> str | None:
-    """Return a bucket's name as text, or None for `DEFAULTS`."""
     return None if name == DEFAULTS else name.decode(errors="backslashreplace")
 
 

@@ -126,7 +126,6 @@ def converting(present: ClusterMetadata, buckets: BucketTable, bucket: bytes) ->
 
 
 def switch_begun(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
-    """Return the next metadata, in which the empty `bucket` is marked as changing its `conflicts`."""
     return replace(present.next_version(), used_switching={bucket: present.ring.version + 1, **present.switching})
 
 

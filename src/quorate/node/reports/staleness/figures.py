@@ -32,20 +32,14 @@ def links_of(measured: Measured, peers: Sequence[int]) -> dict[int, Link]:
 
     `measured` must include writes. If it has too few reads, the result has no read latencies.
     """
-    writes = _draws(measured.writes, peers)
-    reads = (
-        _draws(measured.reads, peers)
-        if sum(round_trips.count for round_trips in measured.reads.values()) >= STALENESS_PEER_SAMPLES_MIN
-        else {}
-    )
+    has_reads = sum(round_trips.count for round_trips in measured.reads.values()) >= STALENESS_PEER_SAMPLES_MIN
+    writes, reads = _draws(measured.writes, peers), _draws(measured.reads, peers) if has_reads else {}
     return {peer: Link(*writes[peer], *reads.get(peer, ())) for peer in peers}
 
 
 def _draws(by_peer: dict[int, RoundTrips], peers: Sequence[int]) -> dict[int, tuple[Draw, Draw]]:
-    own = {
-        peer: by_peer[peer] for peer in peers if peer in by_peer and by_peer[peer].count >= STALENESS_PEER_SAMPLES_MIN
-    }
-    found = {peer: round_trips.draws() for peer, round_trips in own.items()}
+    known = {peer: by_peer[peer] for peer in peers if peer in by_peer}
+    found = {peer: trips.draws() for peer, trips in known.items() if trips.count >= STALENESS_PEER_SAMPLES_MIN}
     if len(found) < len(peers):
         together = joined(by_peer.values()).draws()
         found |= {peer: together for peer in peers if peer not in found}

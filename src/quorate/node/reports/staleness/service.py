@@ -6,8 +6,7 @@ Round trips to peers do not show how long the coordinator's local write takes, s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -23,28 +22,23 @@ from quorate.base.limits import (
     STALENESS_WAITING_MAX,
 )
 from quorate.dynamo.ring.view import BucketView
-from quorate.net.waits import Wait, pause, run
-from quorate.node.component import Component
+from quorate.net.waits import pause, run
+from quorate.node.component import Component, Reply
 from quorate.node.context import NodeContext
-from quorate.node.reports.region_lag import RegionLag
+from quorate.node.reports.region_lag import region_lags
 from quorate.node.reports.staleness.figures import configurations, links_of, resolution
-from quorate.node.reports.staleness.one_way_latencies import Draw, Measured
+from quorate.node.reports.staleness.one_way_latencies import Measured
 from quorate.node.reports.staleness.trials import TIMES_MS, Trials
-from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin
 
-Reply = Callable[[Admin | Failure], None]
 _Kind = tuple[int, bool]
 """(n, whether writes are fsynced) of a bucket. Buckets with the same pair share one simulation."""
 
 
-class _Computed:
-    """The result of one computation, with its time and inputs."""
-
-    def __init__(self, at_ms: float, measured: Measured, trials: Trials) -> None:
-        self.at_ms = at_ms
-        self.measured = measured
-        self.trials = trials
+class _Computed(NamedTuple):
+    at_ms: float
+    measured: Measured
+    trials: Trials
 
 
 class Staleness(Component):
@@ -52,7 +46,6 @@ class Staleness(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._region_lag = RegionLag(node)
         self._kept: dict[_Kind, _Computed] = {}
         self._waiting: list[tuple[bytes, Reply]] = []
         self._running = False
@@ -107,7 +100,7 @@ class Staleness(Component):
         return Admin(document)
 
     def _head(self, bucket: bytes, view: BucketView, measured: Measured) -> dict[str, Any]:
-        regions = self._region_lag.report()
+        regions = region_lags(self._node)
         return {
             "bucket": bucket.decode(errors="backslashreplace") if bucket else None,
             "seen_by": self._peers.names([self._ports.number])[0],
@@ -137,7 +130,8 @@ class Staleness(Component):
         if not commits:
             return f"this node takes no writes: {self._read_only_mode.reason}"
         links = links_of(measured, peers)
-        trials = Trials(_evenly(commits), [[links[peer] for peer in group] for group in groups], self._ports.rng.random)
+        linked = [[links[peer] for peer in group] for group in groups]
+        trials = Trials(lambda chance: commits[int(chance * len(commits))], linked, self._ports.rng.random)
         slice_trials = max(1, STALENESS_SLICE_REPLICAS // trials.replicas)
         while trials.done < STALENESS_TRIALS:
             trials.run(min(slice_trials, STALENESS_TRIALS - trials.done))
@@ -159,24 +153,8 @@ class Staleness(Component):
         found = []
         for _ in range(STALENESS_COMMITS):
             began_ms = self._ports.clock.monotonic_ms()
-            durable = await _commit(self._storage, synced)
-            if not durable:
+            if not await self._storage.commits.committed(synced):
                 return []
             found.append(self._ports.clock.monotonic_ms() - began_ms)
             await pause(self._ports, STALENESS_SLICE_PAUSE_MS)
         return found
-
-
-def _commit(storage: NodeStorage, synced: bool) -> Wait[bool]:
-    """Wait until the current batch is written, and synced if `synced`. False if the disk has failed."""
-
-    def start(resume: Callable[[bool], None]) -> None:
-        storage.commits.wait(synced, lambda argument, durable: resume(durable), None)
-
-    return Wait(start)
-
-
-def _evenly(found: Sequence[float]) -> Draw:
-    """A `Draw` that picks one of the measurements `found`, each with equal chance."""
-    count = len(found)
-    return lambda chance: found[int(chance * count)]

@@ -71,8 +71,6 @@ def test_a_ring_counts_as_confirmed_once_it_is_durable() -> None:
     assert save(held) is Verdict.ADOPTED
     assert node.confirmed == two == node.news_for(one.id)
     assert node.news_for(two.id) is None
-    assert node.behind(ring(3).id)
-    assert not node.behind(one.id)
 
 
 def test_a_ring_that_is_known_and_not_durable_yet_is_waited_for() -> None:
