@@ -383,10 +383,12 @@ class Node:
     def _state(self) -> StoreState:
         empty = self.storage.trees.empty() and not self.storage.hints.by_replica and not self.storage.tails.busy
         stamps, wall_ms = self.storage.stamps.stamps, self.ports.clock.wall_ms()
-        return StoreState(empty, stamps, self.handoff.owes(), self.view.version, wall_ms)
+        is_emptied = bool(self.storage.emptied.version)
+        return StoreState(empty, stamps, self.handoff.owes(), self.view.version, wall_ms, is_emptied)
 
     def _on_peer_state(self, peer: int, state: StoreState) -> None:
         self.bootstrap.on_state(peer, state.empty, state.keeps_hints_for)
+        self.groups.loads.emptied[peer] = state.is_emptied
 
     def _end(self, reason: str) -> None:
         """Stop serving permanently. The process logs the reason as it exits."""
@@ -417,7 +419,7 @@ class Node:
         ring_service, introductions = self.ring_service, self.introductions
         self.missed = MissedCollections(self.coordinator, introductions)
         introductions.on_state += [self.missed.on_state, self._on_peer_state]
-        bootstrap.introduce = introductions.begin
+        bootstrap.introduce, storage.emptied.on_dropped = introductions.begin, introductions.again
         self.handoff = NodeHandoff(self.coordinator)
         self.handoff.on_served = introductions.begin
         self.health = Health(ports, peers, load, self.handoff.wake)

@@ -39,6 +39,8 @@ class Loads:
         self._compared: dict[tuple[int, int], set[int]] = {}
         """(scheme, partition) → the other voters whose records this node has fetched."""
         self._complete: set[tuple[int, int]] = set()
+        self.emptied: dict[int, bool] = {}
+        """True for the peers that have lost their disks. A comparison with them proves nothing."""
         self._woken_ms = -_COMPARE_INTERVAL_MS
         dispatch = node.peers.dispatch
         dispatch.register({LoadAsk: self._on_ask, LoadReply: dispatch.on_reply})
@@ -52,7 +54,7 @@ class Loads:
         """Note that this node has all records of a partition that `peer` had when a comparison began in `epoch`."""
         view = self._node.view
         voters = view.placements_of(scheme)[partition].read_replicas
-        if epoch == self.epoch and view.has_registers and peer in voters:
+        if epoch == self.epoch and view.has_registers and peer in voters and not self.emptied.get(peer):
             peers = self._compared.setdefault((scheme, partition), set())
             peers.add(peer)
             if len(peers) >= len(voters) // 2:

@@ -37,6 +37,8 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     ring_version: Count = 0
     wall_ms: Count = 0
     """The node's wall clock. Quorate 0.10 ignores this field, and does not send it."""
+    is_emptied: bool = False
+    """True if the node has lost its disk, and may lack writes even after its bootstrap (`emptied_check`)."""
 
     def check(self, checks: Checks) -> None:
         checks.partitions(self.stamps)

@@ -39,6 +39,7 @@ class EmptiedNote:
         self.votes_forgotten: Callable[[], bool] = lambda: False
         """Returns True while the node has lost its Paxos votes and has not begun to bootstrap
         (`node.consensus.votes`)."""
+        self.on_dropped: Callable[[], None] = lambda: None
         self._stored = 0
         stored = engine.get(Space.META, EMPTIED_KEY)
         if stored is not None:
@@ -72,4 +73,6 @@ class EmptiedNote:
             document = sealed(msgspec.msgpack.encode(version)) if version else None
             self._engine.write([(Space.META, EMPTIED_KEY, document)])
             self._stored = version
-        self.version = version
+        had_note, self.version = bool(self.version), version
+        if had_note and not version:
+            self.on_dropped()
