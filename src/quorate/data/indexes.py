@@ -141,7 +141,7 @@ class Walk:
     found exactly once, provided that it stays in the part of the span that the walk has covered. It could escape by
     moving backwards between two listings, so later listings include the entries that were removed since the first.
 
-    `slot` is as in `EntriesRequest`.
+    `slot` and `segment` are as in `EntriesRequest`.
     """
 
     def __init__(
@@ -153,11 +153,12 @@ class Walk:
         span: IndexRange,
         slot: int | None = None,
         is_partial: bool = False,
+        segment: tuple[int, int] = (0, 1),
     ) -> None:
         require(session.account, Need.READ, bucket)
         self._session = session
         self._node = node
-        self._request = EntriesRequest(bucket, index.id, span, 1, slot, partial=is_partial)
+        self._request = EntriesRequest(bucket, index.id, span, 1, slot, partial=is_partial, segment=segment)
         self.incomplete = False
         self._index = index
         self._epoch = node.bucket_epoch(bucket)

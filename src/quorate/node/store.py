@@ -96,6 +96,11 @@ class KeysRequest(msgspec.Struct, frozen=True):
     """True to also list deleted keys that still have a tombstone. Only for `conflicts=none`, and without `values`."""
 
 
+def partitions_of_segment(segment: tuple[int, int], partitions: int) -> range:
+    index, count = segment
+    return range(index * partitions // count, (index + 1) * partitions // count)
+
+
 class KeysPage(msgspec.Struct, frozen=True):
     keys: list[bytes]
     cursor: str

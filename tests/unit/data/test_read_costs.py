@@ -102,6 +102,7 @@ REQUESTS: list[tuple[str, dict[str, Any]]] = [
     ("Query", {"IndexName": "sparse", "KeyConditionExpression": "flag = :f", **values(f="set")}),
     ("Scan", {"Limit": 3}),
     ("Scan", {"IndexName": "sparse"}),
+    *[("Scan", {"IndexName": "sparse", "Segment": segment, "TotalSegments": 2}) for segment in range(2)],
     ("ExecuteStatement", {"Statement": f"SELECT * FROM {TABLE} WHERE pk = 'p' AND sk = 5"}),
     ("ExecuteStatement", {"Statement": f"SELECT * FROM {TABLE} WHERE pk = 'p' AND sk < 3 ORDER BY sk DESC"}),
     ("ExecuteStatement", {"Statement": f"SELECT * FROM {TABLE} WHERE pk IN ['p', 'q'] AND sk = 5"}),

@@ -11,7 +11,8 @@ from quorate.api.dynamodb.capacity import CAPACITY, Meter
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.items import projected
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_violation, violations
-from quorate.base.failure import Code
+from quorate.base.failure import Code, Failure
+from quorate.base.keyspace import check_tag
 from quorate.base.steps import Divided
 from quorate.data.session import Failed
 from quorate.data.tables import indexes, limits, reads
@@ -21,9 +22,12 @@ from quorate.data.tables.expressions.syntax import Path
 from quorate.data.tables.key_ranges import KeyRange, range_of
 from quorate.data.tables.table import KEY_MISMATCH, Index, Table
 from quorate.data.tables.values import Item, Value, checked_item
+from quorate.node.store import OTHER_SEGMENT, partitions_of_segment
 
 _BAD_START: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000
+_INDEX_SEGMENTS_MAX: Final = 32
+"""Each segment passes over all entries of an index. With more segments, reading a part of the table may cost less."""
 _INDEX_ORDER_LEVEL: Final = 10
 """Below this feature level, a scan of an index has the order of the table, since any node may get its next page."""
 
@@ -77,12 +81,16 @@ async def query_page(
 async def scan_page(
     call: Call, table: Table, index: Index | None, start: Item | None, limit: int, segment: tuple[int, int] = (0, 1)
 ) -> reads.Page:
-    """Read a page of a scan. Segments are parts of the table, so only a scan without them can use the index itself."""
+    """Read a page of a scan, or of one segment of it. A segment is a group of the ring's partitions."""
     session, node = call.session, call.catalog.node
-    if index is None or segment[1] > 1 or node.level() < _INDEX_ORDER_LEVEL:
+    if index is None or segment[1] > _INDEX_SEGMENTS_MAX or node.level() < _INDEX_ORDER_LEVEL:
         return await reads.read_page(session, reads.scan(session, table, segment, start), table, index, limit)
+    if start is not None:
+        partition = node.ring().partition_of_slot(check_tag(table.bucket, table.key_of(start)[1]))
+        if partition not in partitions_of_segment(segment, node.ring().partitions):
+            raise Failed(Failure("caller", OTHER_SEGMENT))
     places = KeyRange(b"") if start is None else KeyRange(b"").after(indexes.place_of(table, index, start), False)
-    return await indexes.read_page(session, node, table, index, None, places, False, limit)
+    return await indexes.read_page(session, node, table, index, None, places, False, limit, segment)
 
 
 def _check_lowest(request: Document, name: str, lowest: int) -> None:

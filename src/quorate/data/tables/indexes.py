@@ -64,19 +64,20 @@ async def read_page(
     places: KeyRange,
     reverse: bool,
     limit: int,
+    segment: tuple[int, int] = (0, 1),
 ) -> reads.Page:
     """The first items in a range of an index, in its order. `partition_key` is None for a scan."""
     collection = table.collection_prefix(comparable(partition_key)) if index.local and partition_key else b""
     for declared in filter(_declaration(index).is_like, node.indexes.declared(table.bucket)):
         end = places.prefix + places.stop if places.stop else places.prefix and prefix_end(places.prefix)
         span = IndexRange(places.prefix + places.start, end, reverse)
-        walk = Walk(session, node, table.bucket, declared, span, slot_of_tag(table.bucket, collection))
+        walk = Walk(session, node, table.bucket, declared, span, slot_of_tag(table.bucket, collection), False, segment)
         try:
             return await _Listed(session, table, walk).page(index, reverse, limit)
         except Failed as error:
             if error.failure.kind == "overloaded" or not session.connected:
                 raise
-    source = reads.query(session, table, KeyRange(collection)) if collection else reads.scan(session, table)
+    source = reads.query(session, table, KeyRange(collection)) if collection else reads.scan(session, table, segment)
     return await reads.read_page(session, _Searched(source, table, index, places, reverse), table, index, limit)
 
 

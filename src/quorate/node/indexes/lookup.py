@@ -28,6 +28,7 @@ from quorate.node.indexes.messages import IndexAsk, IndexReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, merged
 from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.store import partitions_of_segment
 
 ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20
@@ -82,8 +83,9 @@ class Lookup:
 
     def _partitions(self, request: EntriesRequest) -> range:
         count = self._view.ring.partitions
-        first = 0 if request.slot is None else request.slot * count // SLOTS
-        return range(count) if request.slot is None else range(first, first + 1)
+        if request.slot is None:
+            return partitions_of_segment(request.segment, count)
+        return range(request.slot * count // SLOTS, request.slot * count // SLOTS + 1)
 
     def _ask(self, request: EntriesRequest, timeout_ms: int, removed_ms: int) -> Wait[Answers]:
         view, peers, own = self._view, self._peers, self._ports.number

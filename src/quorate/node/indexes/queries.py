@@ -52,6 +52,8 @@ class EntriesRequest(msgspec.Struct, frozen=True):
     """The members that have answered all earlier requests for this page. Only their answers count. Empty means all."""
     partial: bool = False
     """True to accept a page for which too few replicas have answered."""
+    segment: tuple[int, int] = (0, 1)
+    """(i, n): split the partitions into n groups, and list only the keys of group i."""
 
 
 class EntriesPage(msgspec.Struct, frozen=True):

@@ -63,7 +63,7 @@ from quorate.node.listing.messages import (
 )
 from quorate.node.listing.scanner import Scanner
 from quorate.node.plain.get import result_of, without_unread
-from quorate.node.store import OTHER_SEGMENT, KeysPage, KeysRequest
+from quorate.node.store import OTHER_SEGMENT, KeysPage, KeysRequest, partitions_of_segment
 from quorate.node.users.users import covers
 from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.record_cache import Stored
@@ -180,13 +180,12 @@ class Listing:
     def _enter_segment(self, partitions: int) -> None:
         """Limit the walk to the partitions of `request.segment`, one part of a parallel scan. Raises `CallerError`."""
         request = self._request
-        index, count = request.segment
-        first, self._last_partition = index * partitions // count, (index + 1) * partitions // count - 1
-        self._partition = max(self._partition, first)
+        segment = partitions_of_segment(request.segment, partitions)
+        self._partition, self._last_partition = max(self._partition, segment.start), segment.stop - 1
         if request.after and not request.cursor:
             self._partition = check_tag(request.bucket, request.after) * partitions // SLOTS
             self._next_key = request.after + b"\x00"
-            if not first <= self._partition <= self._last_partition:
+            if self._partition not in segment:
                 raise CallerError(OTHER_SEGMENT)
 
     def _next_window(self) -> None:

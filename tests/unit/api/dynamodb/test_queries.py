@@ -183,15 +183,17 @@ def test_a_scan_of_an_index_lists_only_its_entries_once_all_nodes_can(level: int
     assert any(isinstance(message, Scan) for _, _, message in cluster.sent) == (level == 9)
 
 
-def test_segments_hold_each_item_once(cluster: TableCluster) -> None:
-    cluster.create()
+@pytest.mark.parametrize("source", [{}, {"IndexName": "by_rest"}], ids=["table", "index"])
+def test_segments_hold_each_item_once(cluster: TableCluster, source: dict[str, str]) -> None:
+    cluster.create({"pk": "S", "rest": "N"}, GlobalSecondaryIndexes=[index("by_rest", "rest")])
     for number in range(25):
-        cluster.ask("PutItem", Item=item(pk=str(number)))
-    found = [one["pk"]["S"] for part in range(3) for one in cluster.items(Segment=part, TotalSegments=3, Limit=2)]
-    assert sorted(map(int, found)) == list(range(25))
-    start = cluster.ask("Scan", Segment=0, TotalSegments=2, Limit=1)["LastEvaluatedKey"]
+        cluster.ask("PutItem", Item=item(pk=str(number), rest=number % 4))
+    for total in (3, 20):
+        parts = [cluster.items(Segment=part, TotalSegments=total, Limit=2, **source) for part in range(total)]
+        assert sorted(int(one["pk"]["S"]) for part in parts for one in part) == list(range(25))
+    start = cluster.ask("Scan", Segment=0, TotalSegments=2, Limit=1, **source)["LastEvaluatedKey"]
     with pytest.raises(Refused, match="correct Segment"):
-        cluster.ask("Scan", Segment=1, TotalSegments=2, ExclusiveStartKey=start)
+        cluster.ask("Scan", Segment=1, TotalSegments=2, ExclusiveStartKey=start, **source)
 
 
 @pytest.fixture(scope="module")
