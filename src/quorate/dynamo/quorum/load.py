@@ -31,24 +31,6 @@ REQUESTS_PER_TICK: Final = 100
 class Load:
     """The counters, budgets and limits of one node."""
 
-    __slots__ = (
-        "_made_before",
-        "_peers",
-        "background",
-        "concurrency",
-        "hedges",
-        "in_flight",
-        "in_flight_bytes",
-        "measures",
-        "memory",
-        "observed_every",
-        "read_latency",
-        "requests_made",
-        "retries",
-        "traffic",
-        "transfers",
-    )
-
     def __init__(self, ports: Ports, peers: Peers) -> None:
         now_ms = ports.clock.monotonic_ms()
         self._peers = peers

@@ -105,19 +105,21 @@ class PutOperation(PutTally):
         storage, synced = self.parts.storage, self.bucket.synced
         # Send the record before the slow fsync. That is safe: after a power cut this node uses a new id in version
         # vectors (`dynamo.versions.epochs`), so it cannot give another write the same version.
-        done = _written if synced else _written_and_committed
+        done = PutOperation.on_written if synced else _written_and_committed
         if self.placement.coordinates:
             storage.records.write(self.key, self.body, marker, False, done, self, replaced)
         elif not self._store_as_hint(marker, synced):
             return
         if synced:
-            storage.commits.wait(True, _committed, self)
+            storage.commits.wait(True, PutOperation.on_committed, self)
 
     def _store_as_hint(self, marker: int, synced: bool) -> bool:
         hints, replica = self.parts.storage.hints, self.plan.own_replica
         try:
             if synced:
-                hints.keep(replica, self.key, self.body, self.flags, marker, _written, self, synced=False)
+                hints.keep(
+                    replica, self.key, self.body, self.flags, marker, PutOperation.on_written, self, synced=False
+                )
             else:
                 hints.keep(replica, self.key, self.body, self.flags, marker, _written_and_committed, self)
         except Overloaded as error:
@@ -369,14 +371,6 @@ class PutOperation(PutTally):
 
     def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
         return PutOperation(self.parts, record, plan, w, timeout_ms, self.result, self.reply)
-
-
-def _written(operation: PutOperation, written: bool) -> None:
-    operation.on_written(written)
-
-
-def _committed(operation: PutOperation, durable: bool) -> None:
-    operation.on_committed(durable)
 
 
 def _written_and_committed(operation: PutOperation, durable: bool) -> None:

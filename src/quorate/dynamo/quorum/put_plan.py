@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.put_tally import copies_on
 from quorate.dynamo.ring.view import Placement
 
 
@@ -36,7 +37,8 @@ class PutPlan:
         self.unusable = unusable
         self.strict = strict
         covered = [*([own_replica] if own_replica else []), *direct, *hinted.values()]
-        self.copies = _copies(placement, covered, () if strict else replicas_without_fallback)
+        gone: Sequence[int] = () if strict else replicas_without_fallback
+        self.copies = tuple([copies_on(side, covered, gone) for side in placement.sides]) or (len(covered),)
         """How many nodes would hold the put. During a ring change there are two counts: for old and for new
         replicas."""
 
@@ -85,20 +87,6 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
         else:
             without_fallback.append(replica)
     return PutPlan(placement, own_replica, tuple(direct), hinted, without_fallback, unusable, False)
-
-
-def _copies(placement: Placement, covered: list[int], gone: Sequence[int]) -> tuple[int, ...]:
-    """Count the replicas in `covered`, which get a copy. During a ring change, count old and new replicas separately.
-
-    An old replica in `gone` (unreachable) may be replaced by a copy on a new replica, and vice versa (`put_tally`).
-    """
-    if not placement.sides:
-        return (len(covered),)
-    counts = []
-    for side in placement.sides:
-        own = sum(replica in side for replica in covered)
-        counts.append(own + min(len(covered) - own, sum(replica in side for replica in gone)))
-    return tuple(counts)
 
 
 def next_fallback(peers: Peers, placement: Placement, taken: list[int]) -> int:

@@ -13,7 +13,7 @@ distinct nodes, and the unreachable replicas get hints. A strict put, which allo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 WAIT: Final = 0
@@ -98,8 +98,6 @@ class JointPutTally:
     """Counts copies on both sides. `awaited` maps each node that has yet to answer to the replica that it counts
     for."""
 
-    __slots__ = ("acknowledged", "awaited", "borrowed", "decided", "elsewhere", "gone", "needed", "sides")
-
     def __init__(
         self,
         needed: Sequence[int],
@@ -112,52 +110,36 @@ class JointPutTally:
         self.needed = needed
         self.sides = sides
         self.awaited = dict(asked)
-        self.acknowledged = [0] * len(sides)
-        self.elsewhere = [0] * len(sides)
-        """For each side, the number of copies that count only for the other side."""
-        self.borrowed = [sum(replica in side for replica in gone) for side in sides]
-        """For each side, how many of the other side's copies it may count."""
+        self.covered: list[int] = []
+        """For each acknowledged copy, the replica that it counts for, or 0 if none."""
         self.gone = list(gone)
         self.decided = False
 
     def on_acknowledged(self, member: int) -> int:
         """Count a durable copy at `member`. Returns SUCCEED if every side now has W."""
-        replica = self.awaited.pop(member, None)
-        if replica is None:
+        if member not in self.awaited:
             return WAIT
-        for index, side in enumerate(self.sides):
-            counts = replica in side
-            self.acknowledged[index] += counts
-            self.elsewhere[index] += not counts and replica != 0
+        self.covered.append(self.awaited.pop(member))
         return self._judged()
 
     def lend(self, replica: int) -> int:
         """Let each side that includes `replica` borrow a copy. Returns SUCCEED if every side now has W."""
         self.gone.append(replica)
-        for index, side in enumerate(self.sides):
-            self.borrowed[index] += replica in side
         return self._judged()
 
     def _judged(self) -> int:
-        if self.decided or not all(self._makes(index, ()) for index in range(len(self.sides))):
+        if self.decided or not self._suffice(self.covered):
             return WAIT
         self.decided = True
         return SUCCEED
 
-    def _makes(self, index: int, write_replicas: Iterable[int]) -> bool:
-        """True if side `index` would reach W once the copies for `write_replicas` were acknowledged too."""
-        side = self.sides[index]
-        counting, other = self.acknowledged[index], self.elsewhere[index]
-        for replica in write_replicas:
-            counting += replica in side
-            other += replica not in side and replica != 0
-        return counting + min(self.borrowed[index], other) >= self.needed[index]
+    def _suffice(self, covered: list[int]) -> bool:
+        """True if copies for the replicas `covered` make W on every side."""
+        return all(copies_on(side, covered, self.gone) >= w for side, w in zip(self.sides, self.needed, strict=True))
 
     def on_failed(self, member: int) -> int:
         """Note that `member` has refused or cannot be reached. Returns FAIL if some side can no longer reach W."""
-        if self.awaited.pop(member, None) is None:
-            return WAIT
-        if self.decided or self.possible():
+        if self.awaited.pop(member, None) is None or self.decided or self.possible():
             return WAIT
         self.decided = True
         return FAIL
@@ -169,4 +151,11 @@ class JointPutTally:
 
     def possible(self) -> bool:
         """True if every side can still reach W."""
-        return all(self._makes(index, self.awaited.values()) for index in range(len(self.sides)))
+        return self._suffice([*self.covered, *self.awaited.values()])
+
+
+def copies_on(side: Sequence[int], covered: list[int], gone: Sequence[int]) -> int:
+    """How many of the copies for the replicas `covered` count for `side`, which borrows one for each that is `gone`."""
+    own = sum(replica in side for replica in covered)
+    elsewhere = sum(replica not in side for replica in covered if replica)
+    return own + min(elsewhere, sum(replica in side for replica in gone))

@@ -124,32 +124,24 @@ class EpochCounter:
     def __init__(self, member: int, next_epoch: int) -> None:
         """`next_epoch` is the last durable ceiling, or `first_epoch` for a new store."""
         self._member = member
-        self._next = next_epoch
-        self._ceiling = next_epoch
-
-    @property
-    def next_epoch(self) -> int:
-        return self._next
-
-    @property
-    def ceiling(self) -> int:
+        self.next_epoch = next_epoch
+        self.ceiling = next_epoch
         """The first epoch that is not reserved."""
-        return self._ceiling
 
     def needs_reservation(self, margin: int) -> bool:
         """True if fewer than `margin` reserved epochs are left."""
-        return self._ceiling - self._next < margin
+        return self.ceiling - self.next_epoch < margin
 
     def reserve(self, count: int) -> int:
         """Raise the ceiling by `count`, and return it. It must be durable before the next call of `mint`."""
         assert count >= 1
-        self._ceiling += count
-        assert self._ceiling <= EPOCH_MASK, "epochs are used up"
-        return self._ceiling
+        self.ceiling += count
+        assert self.ceiling <= EPOCH_MASK, "epochs are used up"
+        return self.ceiling
 
     def mint(self) -> Actor:
         """Return an actor that this member has never used."""
-        assert self._next < self._ceiling, "an epoch is reserved durably before it is minted"
-        epoch = self._next
-        self._next = epoch + 1
+        assert self.next_epoch < self.ceiling, "an epoch is reserved durably before it is minted"
+        epoch = self.next_epoch
+        self.next_epoch = epoch + 1
         return make_actor(self._member, epoch)

@@ -50,7 +50,7 @@ class Epochs:
         self._ceiling = 0
         """The highest ceiling that has been written to the engine."""
         self._former_floor = 0
-        self._ready: Callable[[], None] = _nothing
+        self._ready: Callable[[], None] = lambda: None
         raw = load(engine, EPOCH_KEY)
         self.is_first_start = raw is None
         if raw is None:
@@ -152,7 +152,7 @@ class Epochs:
             if durable and counter is self._counter:
                 self._reserving = False
                 counter.reserve(EPOCHS_PER_BLOCK)
-                ready, self._ready = self._ready, _nothing
+                ready, self._ready = self._ready, lambda: None
                 ready()
 
         self._make_durable(counter.ceiling + EPOCHS_PER_BLOCK, reserved)
@@ -175,7 +175,3 @@ class Epochs:
         self._ceiling = ceiling
         document = sealed(msgspec.msgpack.encode(_Persisted(ceiling, self.floor, self._former_floor)))
         self._engine.write([(Space.META, EPOCH_KEY, document)])
-
-
-def _nothing() -> None:
-    pass
