@@ -75,10 +75,6 @@ EXPIRED_FIELDS_MAX: Final = 256
 """How many expired fields of a large hash one write removes."""
 CHANGES_PER_MS_MIN: Final = 2
 """The slowest expected rate of element changes. A large write gets a longer time limit accordingly."""
-RANKED_MEMBERS_MIN: Final = 100
-"""After reading a sorted set with at least this many members, a node caches their order by score."""
-RANKED_MEMBERS_MAX: Final = 2 * ELEMENTS_MAX
-"""The cache of sorted sets in score order holds at most this many members in total, which takes about 70 MiB."""
 CHANGES_WAITING_MAX: Final = 1_024
 """How many writes of one key may queue behind the running one. Further ones are refused."""
 CONTENT_TYPE_BYTES_MAX: Final = 127

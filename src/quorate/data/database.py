@@ -13,7 +13,6 @@ from quorate.data.keys import Key
 from quorate.data.long_steps import LongSteps
 from quorate.data.transactions.locks import KeyLocks
 from quorate.data.waiting import Lines
-from quorate.node.crdt.sorted_sets import RecentSortedSets
 from quorate.node.store import KeyStore
 
 
@@ -35,7 +34,6 @@ class Database:
         self.random = random
         self.memory = memory or ClientMemory(clock)
         self.value_bytes_max = value_bytes_max
-        self.sorted_sets = RecentSortedSets(limits.RANKED_MEMBERS_MIN, limits.RANKED_MEMBERS_MAX)
         self.taken: dict[Key, frozenset[bytes]] = {}
         """For each key, the members that this node's pops are removing right now."""
         self.locks = KeyLocks()

@@ -95,7 +95,7 @@ async def contents(session: Session, key: Key, found: GetResult, view: View) -> 
         if kind == STREAM:
             total, rows = _entries(Stream(members, 0), view, count + 1)
         elif kind in (LIST, SORTED_SET):
-            ranked = sorted_sets.ranked(session, key, members) if kind == SORTED_SET else None
+            ranked = sorted_sets.ranked(members) if kind == SORTED_SET else None
             total, rows = len(members), _by_position(members, ranked, view, count + 1)
         else:
             begin = 0 if view.after is None else members.index(kind + view.after + b"\0")

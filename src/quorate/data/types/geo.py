@@ -141,7 +141,7 @@ async def search(session: Session, key: Key, how: Search) -> list[Hit]:
     ]
     while squares and not 0 <= count <= len(hits):
         square = squares.pop()
-        entries = await sorted_sets.entries_of(session, key, members, square)
+        entries = await sorted_sets.entries_of(session, members, square)
         if len(entries) == square.limit > 0:
             squares.append(square._replace(offset=square.offset + square.limit, limit=2 * square.limit))
         if len(entries) > _MEASURED_PER_STEP // 4:

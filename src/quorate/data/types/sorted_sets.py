@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 async def look(session: Session, key: Key, reader: Callable[[SortedSet], T]) -> T:
     """Read a sorted set, and apply `reader` to it. `reader` may run several times."""
-    return await elements.look(session, key, SORTED_SET, lambda found: reader(ranked(session, key, found)))
+    return await elements.look(session, key, SORTED_SET, lambda found: reader(ranked(found)))
 
 
 async def scores(session: Session, key: Key, members: Sequence[bytes]) -> list[float | None]:
@@ -70,10 +70,8 @@ async def rank(session: Session, key: Key, member: bytes, reverse: bool) -> tupl
     return await look(session, key, reader)
 
 
-def ranked(session: Session, key: Key, found: Members) -> SortedSet:
-    if isinstance(found, PagedMembers):
-        return PagedSortedSet(found)
-    return session.database.sorted_sets.read(b":".join(key), found.elements)
+def ranked(found: Members) -> SortedSet:
+    return PagedSortedSet(found) if isinstance(found, PagedMembers) else SortedSet(found.elements)
 
 
 async def assign(session: Session, key: Key, entries: Iterable[Entry], conditions: int = ALWAYS) -> tuple[int, int]:
@@ -102,7 +100,7 @@ async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Ent
         return await pops.take_many(session, key, count, choose_many, _with_score)
 
     def choose(found: Members, taken: Set[bytes]) -> dict[bytes, Entry]:
-        entries = ByRank(0, count + len(taken) - 1, highest).of(ranked(session, key, found)) if count else []
+        entries = ByRank(0, count + len(taken) - 1, highest).of(ranked(found)) if count else []
         free = [entry for entry in entries if SORTED_SET + entry[1] not in taken]
         return {SORTED_SET + entry[1]: entry for entry in free[:count]}
 
@@ -171,14 +169,12 @@ Range = ByRank | Between
 async def entries_in(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:
     """Read the entries in a range, in steps if it is long. With `to_write`, they must be few enough for one write."""
     members = await elements.members_of(session, key, SORTED_SET, before_write=to_write)
-    return await entries_of(session, key, members, chosen, to_write)
+    return await entries_of(session, members, chosen, to_write)
 
 
-async def entries_of(
-    session: Session, key: Key, members: Members, chosen: Range, to_write: bool = False
-) -> list[Entry]:
+async def entries_of(session: Session, members: Members, chosen: Range, to_write: bool = False) -> list[Entry]:
     """Read a range like `entries_in`, from a sorted set that is open already."""
-    found = ranked(session, key, members)
+    found = ranked(members)
     span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
     if to_write and len(span) > CHANGES_MAX:
         raise CallerError(f"one command changes at most {ELEMENTS_MAX} members; use several smaller ranges")
@@ -201,7 +197,7 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
     # Outside a transaction, a rewrite would remove what other clients have added since the read.
     if session.workspace is not None:
         members = await elements.members_of(session, key, SORTED_SET)
-        found = ranked(session, key, members)
+        found = ranked(members)
         span, size = await paged_reads.fetching(session.store, lambda: (chosen.span(found), len(found)))
         if paged_reads.is_cheaper_to_rewrite(len(span), size):
             spans, step = [range(span.start), range(span.stop, size)], members.chunk_members()
@@ -256,7 +252,7 @@ class _RangeInPlace(NamedTuple):
 
     async def result(self, found: GetResult) -> list[elements.Member]:
         members = paged_reads.members_in(self.session, self.key, found)
-        entries = await entries_of(self.session, self.key, members, self.chosen, to_write=True)
+        entries = await entries_of(self.session, members, self.chosen, to_write=True)
         return await slices.mapped(self.session, entries, _members)
 
 

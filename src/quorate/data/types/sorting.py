@@ -86,7 +86,7 @@ async def _members(session: Session, key: Key, chosen: sorted_sets.ByRank) -> li
     members = paged_reads.members_in(session, key, found)
     kind = SET if found.collection is None else found.collection.elements[0].name[:1]
     if kind == SORTED_SET:
-        entries = await sorted_sets.entries_of(session, key, members, chosen)
+        entries = await sorted_sets.entries_of(session, members, chosen)
         return await slices.mapped(session, entries, lambda part: [member for _, member in part])
 
     def texts(begin: int, end: int) -> list[bytes]:

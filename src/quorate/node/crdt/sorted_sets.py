@@ -1,18 +1,16 @@
 """Reads a sorted set by name and by score.
 
-A large set is stored in pages, in both orders (`node.pages`). A smaller set is sorted by score when it is read. So is a
-large set that an old release stored without pages, and its order is cached until a write moves it into pages.
+A large set is stored in pages, in both orders (`node.pages`). Any other is sorted by score when it is read.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, bisect_right
 from operator import attrgetter, itemgetter
 from typing import Final, NamedTuple
 
 from quorate.base.keyspace import prefix_end
 from quorate.node.crdt.elements import SET, SORTED_SET, lone_scores, value_of, values
-from quorate.node.crdt.merge import differences
 from quorate.node.pages import tree
 from quorate.node.pages.layout import entry_in, order_key
 from quorate.node.pages.members import Members, PagedMembers, bounded
@@ -20,8 +18,6 @@ from quorate.storage.element_types import Elements
 
 Entry = tuple[float, bytes]
 """A member of a sorted set, as (score, name)."""
-_FEW: Final = 20
-"""If more than one element in this many has changed, sorting all members is faster than inserting each."""
 _score: Final = itemgetter(0)
 _name: Final = attrgetter("name")
 
@@ -37,8 +33,6 @@ class Place(NamedTuple):
 class SortedSet:
     """A view of a sorted set. It also reads a plain set, whose members all have the score 1, as in Redis."""
 
-    __slots__ = ("_members", "_ranked", "elements")
-
     def __init__(self, elements: Elements) -> None:
         self.elements = elements
         self._members = Members(elements)
@@ -50,26 +44,6 @@ class SortedSet:
         if self._ranked is None:
             self._ranked = sorted(self.entries())
         return self._ranked
-
-    def followed_by(self, elements: Elements) -> SortedSet:
-        """A view of `elements`, a later version of this set. If few have changed, it updates this version's order
-        instead of sorting again."""
-        new = SortedSet(elements)
-        if self._ranked is None:
-            return new
-        gone, added = differences(self.elements, elements)
-        changed = [element.name for element in gone + added]
-        if len(changed) > len(elements) // _FEW:
-            return new
-        new._ranked = ranked = list(self._ranked)
-        for name in dict.fromkeys(changed):
-            member = name[1:]
-            old_score, score = self.score(member), new.score(member)
-            if old_score is not None:
-                del ranked[bisect_left(ranked, (old_score, member))]
-            if score is not None:
-                insort(ranked, (score, member))
-        return new
 
     def entries(self) -> list[Entry]:
         return _entries(self.elements)
@@ -107,8 +81,6 @@ class SortedSet:
 class PagedSortedSet(SortedSet):
     """A sorted set that is stored in pages. `ranked` and `entries` are empty. Every method may raise `PagesMissing`."""
 
-    __slots__ = ("_paged",)
-
     def __init__(self, members: PagedMembers) -> None:
         super().__init__(())
         self._members = self._paged = members
@@ -141,32 +113,3 @@ def _entries(elements: Elements) -> list[Entry]:
 def _number(value: object) -> float:
     assert isinstance(value, float)
     return value
-
-
-class RecentSortedSets:
-    """An LRU cache of large sorted sets, so that each read need not sort them again."""
-
-    def __init__(self, members_min: int, members_max: int) -> None:
-        self._members_min = members_min
-        """Smaller sets are not cached."""
-        self._members_max = members_max
-        """The most members in all cached sets together."""
-        self._members = 0
-        self._sets: dict[bytes, SortedSet] = {}
-        """The cached sets by key, least recently used first."""
-
-    def read(self, name: bytes, elements: Elements) -> SortedSet:
-        """A view of the sorted set with these `elements`. It reuses the order cached under `name`, if any."""
-        if len(elements) < self._members_min:
-            return SortedSet(elements)
-        found = self._sets.pop(name, None)
-        if found is None:
-            found = SortedSet(elements)
-        else:
-            self._members -= len(found.elements)
-            found = found.followed_by(elements)
-        self._sets[name] = found
-        self._members += len(elements)
-        while self._members > self._members_max and len(self._sets) > 1:
-            self._members -= len(self._sets.pop(next(iter(self._sets))).elements)
-        return found
