@@ -75,7 +75,7 @@ def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], object] = lambda 
     _Run(coroutine, done).go_on()
 
 
-def finished(work: Divided[T]) -> T:
+def finished(work: Generator[object, None, T]) -> T:
     """Run `work` to its end without letting other requests run, and return its result."""
     try:
         while True:

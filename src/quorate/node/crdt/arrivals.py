@@ -34,8 +34,6 @@ def _shows_race(known: VersionVector, theirs: Record) -> bool:
 class Arrivals:
     """A bounded in-memory table of earlier clocks. When the newer half is full, the older half is dropped."""
 
-    __slots__ = ("_clocks", "_older_clocks", "may_lack_writes", "raced")
-
     def __init__(self) -> None:
         self._clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         """For a storage key and a put's dot, the key's clock before that put arrived."""

@@ -27,8 +27,6 @@ Versions = tuple[Version, ...]
 
 
 class DecodedRecords:
-    __slots__ = ("_bytes", "_old", "_young")
-
     def __init__(self) -> None:
         self._young: dict[bytes, Versions] = {}
         self._old: dict[bytes, Versions] = {}

@@ -69,7 +69,7 @@ class ElementEvent:
 
     def __init__(self, record: Record, actor: Actor, time: int, now_ms: int, rules: Rules) -> None:
         self._record = record
-        self._rules = rules
+        self.rules = rules
         self.actor = actor
         self.counter = end_of_block(record.clock.get(actor, 0)) + 1
         self.time = time
@@ -164,35 +164,30 @@ class ElementEvent:
         """Record that the event edits `strings`, so that a late retry of an earlier put or delete cannot undo the
         edit."""
         read = strings + [one for one in self._record.siblings if one.kind == TOMBSTONE]
-        self.taken += unfinished_puts(read, self.now_ms, self._rules.last_write_wins)
+        self.taken += unfinished_puts(read, self.now_ms, self.rules.last_write_wins)
 
     def spare_strings(self, new_bytes: int) -> None:
         """Set `spared` to the expired strings to keep beside a new string of size `new_bytes`. Raises `CallerError` if
         the record has no room for those that must be kept."""
-        record, now_ms, rules = self._record, self.now_ms, self._rules
+        record, now_ms, rules = self._record, self.now_ms, self.rules
         expired = spared_strings(record, now_ms, rules) if self.may_spare else []
         self.spared = [one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor]
 
     def require_room(self) -> None:
         """Raise `CallerError` if the event recreates the key during a partition, and too many expired elements must
         stay."""
-        if self._rules.apart_since_ms and not self.found.lives and not self.cleared:
+        if self.rules.apart_since_ms and not self.found.lives and not self.cleared:
             require_room_for_elements(self._expired(self._keeps_from()))
 
     def element(self, name: bytes, value: StoredValue) -> Element:
         return Element(name, self.actor, self.counter, self.time, value)
-
-    def horizon(self) -> tuple[int, int]:
-        """Return how long a concurrent reset can be in flight, and the Unix time at which a replica became unreachable
-        (or 0). `node.crdt.sketches.Writer` uses them to bound how late a reset can arrive."""
-        return self._rules.under_way_ms, self._rules.known_until_ms
 
     def expiry_after_write(self) -> int:
         """The key's expiry after this event: the one that a command has set, or else the bucket's `ttl` counted from
         now."""
         if self.own or not self.restarts_ttl:
             return self.expiry_ms
-        return self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
+        return self.now_ms + self.rules.ttl_ms if self.rules.ttl_ms else 0
 
     def result(self, string: Sibling | None, elements: Elements, counter: int) -> Record:
         """Build the new record from the live `elements` and the `string` that the event wrote, if any. `counter` is the
@@ -204,7 +199,7 @@ class ElementEvent:
         expired = self._expired(keeps_from)
         if (
             self.reset_names
-            and self._rules.apart_since_ms
+            and self.rules.apart_since_ms
             and (copies := self._copies_for_replaced(elements, keeps_from))
         ):
             expired, counter = tuple(sorted(expired + copies, key=place_of)), self.counter + 2
@@ -252,7 +247,7 @@ class ElementEvent:
         """The expired strings to keep when the key has no live value. Another node may have extended their TTL."""
         if self.cleared or not self.merges:
             return []
-        after_ms = 0 if self._rules.apart_since_ms else max(0, self.now_ms - EXPIRED_KEPT_MS)
+        after_ms = 0 if self.rules.apart_since_ms else max(0, self.now_ms - EXPIRED_KEPT_MS)
         siblings = without_losers(self._record.siblings)
         strings = [one for one in siblings if one.kind != TOMBSTONE and one.time < self.found.since]
         return [one for one in strings if after_ms < one.expiry_ms <= self.now_ms]
@@ -276,7 +271,7 @@ class ElementEvent:
         if self.names_taken():
             seen = replace(seen, ended=(*seen.ended, *as_listed(self.taken)))
         new = update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
-        return with_needed_retries(new, self.now_ms, self._rules)
+        return with_needed_retries(new, self.now_ms, self.rules)
 
     def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
         """`siblings`, with the put ids in `taken` added to their `ended` lists. A new tombstone carries the ids only if
@@ -301,9 +296,9 @@ class ElementEvent:
         if self.cleared or not self.merges:
             return self.time
         if not found.lives:
-            return 0 if self._rules.apart_since_ms else self._last_old_boundary()
+            return 0 if self.rules.apart_since_ms else self._last_old_boundary()
         is_young = self.now_ms < (found.since >> LOGICAL_BITS) + EXPIRED_KEPT_MS
-        return 0 if found.since and (self._rules.apart_since_ms or is_young) else self.time
+        return 0 if found.since and (self.rules.apart_since_ms or is_young) else self.time
 
     def _last_old_boundary(self) -> int:
         """The HLC time before which epochs can be dropped, because no extension of their TTL can still arrive, or 0."""
@@ -328,13 +323,13 @@ class ElementEvent:
 
     def _interval_of(self, time: int) -> int:
         """The number of the time slot that contains the HLC `time`. A key keeps at most one boundary per slot."""
-        return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self._rules.under_way_ms
+        return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self.rules.under_way_ms
 
     def _has_piled_up(self) -> bool:
         """True if the last epoch began and expired during a partition, and older ones exceed `PILED_UP_MAX`
         elements."""
         found = self.found
-        if found.lives or not 0 < self._rules.apart_since_ms <= found.previous >> LOGICAL_BITS:
+        if found.lives or not 0 < self.rules.apart_since_ms <= found.previous >> LOGICAL_BITS:
             return False
         return len([element for element in found.expired if element.time < found.previous]) > PILED_UP_MAX
 
@@ -345,7 +340,7 @@ class ElementEvent:
         if not self._has_piled_up():
             return 0, 0
         end = self._last_old_boundary()
-        return first_gap([*[element.time for element in self._boundaries(end)], end], self._rules)
+        return first_gap([*[element.time for element in self._boundaries(end)], end], self.rules)
 
     def _boundaries_after(self, keeps_from: int) -> list[Element]:
         """The epoch boundaries for the new record. One may be added to separate the epoch that has just expired from
@@ -355,7 +350,7 @@ class ElementEvent:
         found, previous, (begin, end) = self.found, self.found.previous, self.gap
         held = self._boundaries(found.since if found.lives else previous)
         kept = [element for element in held if element.time > keeps_from and not begin < element.time <= end]
-        if found.lives or keeps_from >= previous or (self._rules.apart_since_ms and not self._has_piled_up()):
+        if found.lives or keeps_from >= previous or (self.rules.apart_since_ms and not self._has_piled_up()):
             return kept
         is_due = not kept or self._interval_of(kept[-1].time) < self._interval_of(previous)
         if is_due and any(element.time < previous for element in found.expired):
@@ -464,7 +459,7 @@ class ElementEvent:
                 new += observed_resets_for(elements_of(elements, name))
         if self.sets_expiry and self.expiry_ms:
             new += observed_resets_for([element for element in live if element.actor != self.actor], reset=False)
-        dot, in_touch_ms = (self.actor, self.counter), self._rules.in_touch_ms(self.now_ms)
+        dot, in_touch_ms = (self.actor, self.counter), self.rules.in_touch_ms(self.now_ms)
         return resets_after(reset_elements(elements), new, values, dot, self.time, self.found.since, in_touch_ms)
 
 

@@ -26,19 +26,6 @@ _SLOW: Final = "the write was begun, and was not acknowledged in time, so it may
 class WaitingRequest:
     """A request in a key's queue, and its outcome. A request that has to wait gets its own timer."""
 
-    __slots__ = (
-        "_answered",
-        "_id",
-        "_parts",
-        "begun",
-        "ends_ms",
-        "has_first_region_lease",
-        "outcome",
-        "reply",
-        "request",
-        "w",
-    )
-
     reply_kinds: ClassVar[tuple[type, ...]] = ()
 
     def __init__(self, parts: Parts, request: Any, w: int, timeout_ms: int, reply: Callable[[Any], None]) -> None:
@@ -51,12 +38,8 @@ class WaitingRequest:
         self.begun = False
         self.has_first_region_lease = False
         """True if this node holds the key's cross-region lease for this request (`node.leases.first_region`)."""
-        self._answered = False
+        self.answered = False
         self._id = 0
-
-    @property
-    def answered(self) -> bool:
-        return self._answered
 
     def wait(self, timeout_ms: int) -> None:
         self._id = self._parts.peers.requests.open(self, timeout_ms)
@@ -69,8 +52,8 @@ class WaitingRequest:
 
     def answer(self, result: Any) -> None:
         """Send the reply, unless the request has already timed out."""
-        if not self._answered:
-            self._answered = True
+        if not self.answered:
+            self.answered = True
             self._parts.peers.requests.close(self._id)
             self.reply(result)
 

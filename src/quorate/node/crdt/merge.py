@@ -13,7 +13,7 @@ from bisect import bisect_left, insort
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.dynamo.versions.record_types import Actor, Record, VersionVector
+from quorate.dynamo.versions.record_types import Actor, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.node.crdt.elements import OBSERVED_RESET
 from quorate.node.crdt.shard_resets import joined_twins
@@ -128,7 +128,7 @@ def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
     )
 
 
-def before_each(elements: Sequence[Element], clock: VersionVector) -> VersionVector:
+def before_each(elements: Sequence[Element | Sibling], clock: VersionVector) -> VersionVector:
     """`clock`, lowered so that it covers none of the events that wrote `elements`."""
     lowered = dict(clock)
     for element in elements:

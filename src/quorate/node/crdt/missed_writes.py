@@ -39,17 +39,14 @@ from quorate.node.crdt.elements import (
     elements_of,
     elements_of_type,
     expiry_elements,
-    greatest_bytes,
     has_names,
     value_elements,
 )
 from quorate.node.crdt.merge import differences, place_of
-from quorate.node.crdt.sketches import has_log
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.versions.algebra import resolve_last_write_wins, sync
 from quorate.node.versions.write_rules import Rules
-from quorate.storage.element_types import Elements
 
 Reply = tuple[Outcome, ...] | CallerError | None
 """The result of one request: its outcomes, its error, or None if the outcome is unknown."""
@@ -181,7 +178,6 @@ class FirstEvent:
         if requests[0] == DELETE:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
-            self._correct_sketch(second, requests, informed.event.found.elements)
             # An item that left the HyperLogLog unchanged in the first event was not stored. Add it now if it does
             # change the HyperLogLog once the missed writes are included.
             replies_of(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
@@ -222,20 +218,6 @@ class FirstEvent:
             return False
         expiry_ms = informed.event.expiry_after_write()
         return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != key_epoch_of(self.sent, self.now_ms).expiry_ms
-
-    def _correct_sketch(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], before: Elements) -> None:
-        """If a missed write had reset the HyperLogLog, correct the first event's value to hold only the items that this
-        event added. A HyperLogLog that logs its additions needs no correction (`node.crdt.sketches`)."""
-        name = requests[0][0].name
-        if any(element.time == self.time and has_log(element) for element in elements_of(self.sent.elements, name)):
-            return
-        standing = [element.dot for element in elements_of(before, name)]
-        if any(
-            element.actor == self.dot[0] and element.dot not in standing
-            for element in elements_of(self.built_on.elements, name)
-        ):
-            added = [change.value for changes in requests for change in changes if isinstance(change.value, bytes)]
-            second.correct(name, self.dot, greatest_bytes(added))
 
     def _without_event(self, record: Record) -> Record:
         """`record` with the first event undone, in case the event had reached it by another route. The result is never

@@ -23,6 +23,7 @@ The steps are callbacks rather than a coroutine, because most writes need none a
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -51,12 +52,11 @@ from quorate.node.crdt.rules import rules_of
 from quorate.node.leases.lease_rules import (
     Refusal,
     edits_without_majority,
-    end_lease,
     refusal_without_lease,
     takes_without_majority,
 )
 from quorate.node.leases.lease_table import is_of_move, needs_lease
-from quorate.node.leases.quorum_lease import are_majorities, no_majority_to_take
+from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease, are_majorities, no_majority_to_take
 from quorate.node.pages.replica.incremental_writes import precompute, select
 from quorate.node.pages.selections import LongSelection
 from quorate.node.plain.put import (
@@ -75,44 +75,21 @@ _NOT_SPREAD: Final = "too few replicas have stored the earlier writes of this ke
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
 _STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
 
-# The steps that an attempt can wait for.
-_LEASE: Final = 1
-_READ: Final = 2
-_OPEN_PUTS: Final = 3
-_PAGES: Final = 4
-_PREPARE: Final = 5
-
 
 class ElementOperation(PendingWrite):
-    __slots__ = ()
+    def advance(self, after_step: Callable[[Any], None] | None = None, result: Any = None) -> None:
+        """Make attempts until one has sent the write, begun a step or ended the operation.
 
-    def advance(self, result: Any = None) -> None:
-        """Begin the operation, or continue it with the `result` of its step. This is the callback of every step.
-
-        It makes attempts until one has sent the write, begun a step or ended the operation.
+        This is the callback of every step. `after_step(result)` runs first, and may fail some requests, or all.
         """
         try:
-            if self._step and self._requests:
-                self._end_step(result)
+            if after_step is not None and self._requests:
+                after_step(result)
             while self._requests and self._attempt():
                 pass
         except Exception:  # End the operation even after a bug, or later writes of this key would wait forever.
             self._fail(Failure("unknown", _BROKEN))
             raise
-
-    def _end_step(self, result: Any) -> None:
-        """Update the state with the step's `result`. That may fail some requests, or all."""
-        step, self._step = self._step, 0
-        if step == _READ:
-            self._after_read(result)
-        elif step == _LEASE:
-            self._after_lease()
-        elif step == _OPEN_PUTS:
-            self._after_open_puts(result)
-        elif step == _PREPARE:
-            self._refuse(result)
-        elif result is not None:
-            self._fail(result)
 
     def _attempt(self) -> bool:
         """Make one attempt. Returns True if it has dropped some requests, and the others should try again
@@ -164,8 +141,8 @@ class ElementOperation(PendingWrite):
                 self._wait_for_puts(writers)
                 return False
             if is_long(self._changes[0]) and (incremental := self._incremental_write(found, rules)):
-                self._step = _PAGES
-                precompute(node, self._pages, incremental, rules, self._requests[0], self.advance)
+                then = partial(self.advance, self._after_pages)
+                precompute(node, self._pages, incremental, rules, self._requests[0], then)
                 return False
             record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
         except Overloaded as error:
@@ -200,9 +177,14 @@ class ElementOperation(PendingWrite):
         else:
             self._send(bucket, placement, plan, digest, record, marker, strict)
 
+    def _after_pages(self, failure: Failure | None) -> None:
+        if failure is not None:
+            self._fail(failure)
+
     def _wait_for_puts(self, writers: list[int]) -> None:
-        self._step = _OPEN_PUTS
-        run(records_after(self._node, self._key, writers, self._left_ms()), self.advance)
+        run(
+            records_after(self._node, self._key, writers, self._left_ms()), partial(self.advance, self._after_open_puts)
+        )
 
     def _after_open_puts(self, bodies: list[bytes]) -> None:
         view, key = self._node.view, self._key
@@ -227,8 +209,7 @@ class ElementOperation(PendingWrite):
 
     def _send_prepares(self) -> None:
         assert self._handover is not None
-        self._step = _PREPARE
-        self._handover.prepares.send(-(-self._left_ms() // 2), self.advance)
+        self._handover.prepares.send(-(-self._left_ms() // 2), partial(self.advance, self._refuse))
 
     def _awaits_lease(self) -> bool:
         """Start acquiring the key's lease, if the write needs one and holds no valid one. Returns True if it must
@@ -242,13 +223,11 @@ class ElementOperation(PendingWrite):
             return False
         self._is_current, self._read_failure, self._replicated_digest = False, None, NO_PREVIOUS
         self._lacks_majority = False
-        self._step = _LEASE
-        lease.acquire(self._left_ms(), self.advance)
+        lease.acquire(self._left_ms(), partial(self.advance, self._after_lease, lease))
         return True
 
-    def _after_lease(self) -> None:
-        node, key, lease = self._node, self._key, self._lease
-        assert lease is not None
+    def _after_lease(self, lease: QuorumLease) -> None:
+        node, key = self._node, self._key
         if lease.is_held:
             r = max(node.view.bucket_of(key).properties.r_before_write, self._w(), self._all_replicas())
             self._replicated_digest = lease.agreed_digest(r)
@@ -297,8 +276,7 @@ class ElementOperation(PendingWrite):
     def _on_error(self, error: StorageError | CallerError) -> bool:
         """Handle an error from computing the record. Returns True if the remaining requests should try again."""
         if isinstance(error, LongSelection):
-            self._step = _PAGES
-            select(self._node, error, self._ends_ms, self.advance)
+            select(self._node, error, self._ends_ms, partial(self.advance, self._after_pages))
             return False
         if isinstance(error, CallerError):
             self._refuse((self._blamed(), Failure("caller", str(error))))
@@ -404,12 +382,9 @@ class ElementOperation(PendingWrite):
         r = min(r + (not placement.coordinates), bucket.n)
         # A read that needs more nodes than the write gets half the time, so that the write can still run if it fails.
         get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
-        self._step, self._get = _READ, get
-        get.start(self.advance)
+        get.start(partial(self.advance, partial(self._after_read, get)))
 
-    def _after_read(self, result: GetResult | Failure) -> None:
-        get: GetOperation = self._get
-        self._get = None
+    def _after_read(self, get: GetOperation, result: GetResult | Failure) -> None:
         is_same_ring = self._node.view.version == get.version
         if isinstance(result, Failure):
             # A strict write would end as "unknown" while replicas catch up. Refused now, it can be repeated.
@@ -465,16 +440,19 @@ class ElementOperation(PendingWrite):
 
     def _answer(self, result: PutResult) -> None:
         self._node.load.measures.puts["ok"] += len(self._requests) - 1
-        if self._handover is None:
-            self._end_lease(result)
-        else:
-            self._handover.end(self._requests, self._left_ms(), partial(self._end_lease, result))
-
-    def _end_lease(self, result: PutResult) -> None:
-        if self._lease is None:
+        if self._handover is None and self._lease is None:
             self._end(result)
         else:
-            end_lease(self._lease, self._requests, self._left_ms(), partial(self._end, result))
+            run(self._end_lease(), lambda _: self._end(result))
+
+    async def _end_lease(self) -> None:
+        """Store any completion records, and release the lease. If it was lost, outcomes that need it are unknown."""
+        if self._handover is not None:
+            await self._handover.end(self._requests, self._left_ms())
+        if self._lease is not None and not await self._lease.ended(self._left_ms()):
+            for one in self._requests:
+                if needs_lease(one.request.changes):
+                    one.outcome = OVERTAKEN
 
     def _fail(self, failure: Failure) -> None:
         if self._held and failure.kind != "unknown":

@@ -8,7 +8,7 @@ others (`node.crdt.missed_writes`). A *marker* is the oldest actor that this nod
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure
@@ -49,36 +49,6 @@ class PendingWrite:
     """The requests that one write serves, and its state. `ElementOperation` inherits from this class, so that each
     write allocates only one object."""
 
-    __slots__ = (
-        "_barred_resets",
-        "_changes",
-        "_done",
-        "_ends_ms",
-        "_first",
-        "_get",
-        "_handover",
-        "_held",
-        "_incremental_writes",
-        "_is_current",
-        "_key",
-        "_lacks_majority",
-        "_lease",
-        "_leases",
-        "_node",
-        "_pages",
-        "_path",
-        "_push",
-        "_put_waits",
-        "_read_failure",
-        "_read_records",
-        "_reads_all",
-        "_replicated_digest",
-        "_requests",
-        "_step",
-        "_unwitnessed",
-        "_usual_coordinator",
-    )
-
     def __init__(
         self, path: Path, leases: Leases, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]
     ) -> None:
@@ -95,10 +65,6 @@ class PendingWrite:
         self._ends_ms = requests[0].ends_ms
         for one in requests:
             self._ends_ms = max(self._ends_ms, one.ends_ms)
-        self._step = 0
-        """The step of `node.crdt.operation` that is running, such as a read, or 0."""
-        self._get: Any = None
-        """The read that the operation waits for."""
         self._first: FirstEvent | None = None
         """The write as it was first sent, kept for a second round. None if no second round can correct it."""
         self._held: list[Record] = []

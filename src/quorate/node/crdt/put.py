@@ -13,12 +13,12 @@ forwarding node has acknowledged without `ANSWERED`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash
 from quorate.dynamo.quorum.messages import Conflict, ForwardReply
-from quorate.dynamo.quorum.put_operation import NewRecord
+from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
@@ -45,8 +45,6 @@ _WANTS_WHOLE: Final = int(Status.WANTS_WHOLE)
 class Forwarder:
     """The reply callback of a forwarded request. It sends the result unless the forwarding node already has it."""
 
-    __slots__ = ("_number", "_send", "has_result", "member")
-
     def __init__(self, send: Callable[[int, PeerMessage], bool], member: int, number: int) -> None:
         self._send = send
         self.member = member
@@ -64,25 +62,14 @@ class Forwarder:
 class ElementPut(ExtendedPut):
     """A put that sends only the changed bytes of a large record, and may send an early result."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        record: NewRecord,
-        plan: PutPlan,
-        w: int,
-        timeout_ms: int,
-        result: PutResult,
-        reply: PutReply,
-    ) -> None:
-        super().__init__(node, record, plan, w, timeout_ms, result, reply)
-        self.edits: tuple[Edit, ...] = ()
-        self.on_conflicts: Callable[[list[Conflict]], None] | None = None
-        """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
-        self.is_raced: Callable[[Conflict], bool] | None = None
-        """Tells whether a conflict that a replica reports needs a second round. Set only for a read-modify-write."""
-        self._early: tuple[Forwarder, PutResult] | None = None
-        self._may_be_answered = False
-        """True while the forwarding node may have replied to its client."""
+    edits: tuple[Edit, ...] = ()
+    on_conflicts: Callable[[list[Conflict]], None] | None = None
+    """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
+    is_raced: Callable[[Conflict], bool] | None = None
+    """Tells whether a conflict that a replica reports needs a second round. Set only for a read-modify-write."""
+    _early: tuple[Forwarder, PutResult] | None = None
+    _may_be_answered = False
+    """True while the forwarding node may have replied to its client."""
 
     def require_witnesses(self, requests: list[WaitingRequest], majority: int) -> None:
         """Require acknowledgements from real replicas, not fallbacks: at least `majority`, or more if one of `requests`
@@ -152,8 +139,8 @@ class ElementPut(ExtendedPut):
         assert self.on_conflicts is not None
         self.on_conflicts(self.conflicts)
 
-    def _same_kind(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> ExtendedPut:
-        successor = ElementPut(self.node, record, plan, w, timeout_ms, self.result, self.reply)
+    def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
+        successor = cast(ElementPut, super()._new_attempt(record, plan, w, timeout_ms))
         successor.on_conflicts, successor.is_raced = self.on_conflicts, self.is_raced
         successor._may_be_answered = self._may_be_answered
         return successor

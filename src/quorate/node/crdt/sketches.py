@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 from quorate.base.hyperloglog import REGISTERS
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
+from quorate.node.versions.write_rules import Rules
 from quorate.storage.element_types import Element
 
 SKETCHES_MAX: Final = 4
@@ -109,49 +110,37 @@ class Sketch(NamedTuple):
         return rest._replace(registers=bytes(registers), logged_after=time + 1)
 
 
-class Writer:
-    """Adds the registers of the new element `added` to the sketches of its actor."""
+def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Rules) -> list[Element] | None:
+    """Add the registers of `added` to `own`, its actor's current sketches. Returns the sketches to store, with the
+    changed one last, or None if nothing has to be stored.
 
-    def __init__(self, added: Element, now_ms: int, kept_ms: int, lost_ms: int) -> None:
-        """`kept_ms` is the longest that a reset can be in flight. `lost_ms` is the Unix time at which a replica last
-        became unreachable, or 0 if no replica can still hold an undelivered reset."""
-        self._added = added
-        self._now_ms = now_ms
-        self._kept_ms = kept_ms
-        self._lost_ms = lost_ms
-
-    def add(self, own: list[Element], raises: bool) -> list[Element] | None:
-        """Add the new registers to `own`, the actor's current sketches. Returns the sketches to store, with the changed
-        one last, or None if nothing has to be stored.
-
-        `raises` is True if the addition changes the key's merged HyperLogLog. If not, only a concurrent reset needs it.
-        """
-        added, now_ms, lost_ms = self._added, self._now_ms, self._lost_ms
-        registers, logged = added.value, list(filter(has_log, own))
-        assert isinstance(registers, bytes)
-        last = max(logged, key=_counter, default=None)
-        sketch = None if last is None else sketch_in(last)
-        others = [element for element in own if element is not last]
-        counter = added.counter + any(
-            element.dot == added.dot for element in others
-        )  # Use the next counter if another sketch already has this (actor, counter) pair.
-        is_shared = sketch is not None and 0 < lost_ms != sketch.lost_ms
-        if last is None or sketch is None or (is_shared and len(own) < SKETCHES_MAX and last.time < added.time):
-            if not raises and not lost_ms:
-                return None
-            others, sketch = own, Sketch(registers, added.counter, lost_ms, added.time)
-        elif is_shared:
-            sketch = sketch.raised(registers, added.time)
-        elif sketch.is_overdue(now_ms, self._kept_ms):
-            sketch = sketch.shortened((now_ms - self._kept_ms) << LOGICAL_BITS).raised(registers, added.time)
-        elif raises or (lost_ms and not includes([last], registers)):
-            sketch = sketch.raised(registers, added.time)
-        else:
+    `raises` is True if the addition changes the key's merged HyperLogLog. If not, only a concurrent reset needs it.
+    """
+    kept_ms, lost_ms = rules.under_way_ms, rules.known_until_ms
+    registers, logged = added.value, list(filter(has_log, own))
+    assert isinstance(registers, bytes)
+    last = max(logged, key=_counter, default=None)
+    sketch = None if last is None else sketch_in(last)
+    others = [element for element in own if element is not last]
+    # Use the next counter if another sketch already has this dot.
+    counter = added.counter + any(element.dot == added.dot for element in others)
+    is_shared = sketch is not None and 0 < lost_ms != sketch.lost_ms
+    if last is None or sketch is None or (is_shared and len(own) < SKETCHES_MAX and last.time < added.time):
+        if not raises and not lost_ms:
             return None
-        if others and not lost_ms and sketch.logged_after >> LOGICAL_BITS < now_ms - self._kept_ms:
-            # Every reset that can still arrive has seen all of the older sketches, so they can merge into this one.
-            others, sketch = [], sketch.absorbing(others)
-        return [*others, Element(added.name, added.actor, counter, added.time, sketch.encoded())]
+        others, sketch = own, Sketch(registers, added.counter, lost_ms, added.time)
+    elif is_shared:
+        sketch = sketch.raised(registers, added.time)
+    elif sketch.is_overdue(now_ms, kept_ms):
+        sketch = sketch.shortened((now_ms - kept_ms) << LOGICAL_BITS).raised(registers, added.time)
+    elif raises or (lost_ms and not includes([last], registers)):
+        sketch = sketch.raised(registers, added.time)
+    else:
+        return None
+    if others and not lost_ms and sketch.logged_after >> LOGICAL_BITS < now_ms - kept_ms:
+        # Every reset that can still arrive has seen all of the older sketches, so they can merge into this one.
+        others, sketch = [], sketch.absorbing(others)
+    return [*others, Element(added.name, added.actor, counter, added.time, sketch.encoded())]
 
 
 def union(elements: Sequence[Element], registers: bytes) -> bytes:

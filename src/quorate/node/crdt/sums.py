@@ -397,11 +397,16 @@ def _name_of(observed: ObservedReset, reset: bool) -> bytes:
 def _keep(
     kept: dict[bytes, Element], element: Element, observed: ObservedReset, values: Elements, writer: Actor
 ) -> None:
-    if observed.actor == writer and _last_time(observed, values) < 0:
+    if observed.actor == writer and is_gone(observed, values):
         return  # Drop the reset: its shard is the writer's own and is gone, so no later total of that shard can arrive.
     rival = kept[element.name].value if element.name in kept else None
     if not isinstance(rival, ObservedReset) or rival.counter < observed.counter:
         kept[element.name] = element
+
+
+def is_gone(observed: ObservedReset, values: Elements) -> bool:
+    """True if the shard that `observed` refers to is not among `values`."""
+    return _last_time(observed, values) < 0
 
 
 def _last_time(observed: ObservedReset, values: Elements) -> int:
@@ -428,9 +433,7 @@ def _fit(resets: list[Element]) -> bool:
 def _spare(resets: list[Element], values: Elements, before: int) -> list[Element]:
     """The observed resets from before the HLC time `before` whose shards are not among `values`, oldest first."""
     old = [element for element in resets if element.time < before]
-    spare = [
-        element for element in old if isinstance(element.value, ObservedReset) and _last_time(element.value, values) < 0
-    ]
+    spare = [element for element in old if isinstance(element.value, ObservedReset) and is_gone(element.value, values)]
     return sorted(spare, key=_age_order)
 
 

@@ -211,7 +211,7 @@ class ElementWrite:
         return KeptExpiry(kept.origin, kept.changes, event.expiry_ms if event.own else -1, kept.stamp)
 
     def _patch(self, change: Change) -> int:
-        strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+        strings = self._strings()
         old, content_type = (strings[-1].value, strings[-1].content_type) if strings else (b"", "")
         (offset, bytes_max), part = place_in(change), change.value
         assert isinstance(part, bytes)
@@ -232,12 +232,6 @@ class ElementWrite:
         """Remove what the event `dot` wrote under `name`."""
         self._written[name] = [element for element in self._at(name) if element.dot != dot]
         self._shown = None
-
-    def correct(self, name: bytes, dot: tuple[Actor, int], value: bytes) -> None:
-        """Replace what the event `dot` wrote under `name`, if it is still there."""
-        self._written[name] = [
-            self.event.element(name, value) if element.dot == dot else element for element in self._at(name)
-        ]
 
     def reveal(self, kind: bytes) -> bool:
         """Allow changes to elements of the type `kind`, although a concurrent write of another type hides them from
@@ -286,6 +280,10 @@ class ElementWrite:
     def _value(self, elements: list[Element]) -> ElementValue:
         counted = self._counted(elements)
         return read.value_of(counted) if counted else None
+
+    def _strings(self) -> list[Sibling]:
+        """The key's strings as readers see them, with any increments added."""
+        return read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
 
     def _reset(self, name: bytes, elements: list[Element]) -> None:
         """Replace all versions of the element `name` with `elements`."""
@@ -411,7 +409,7 @@ class ElementWrite:
         found: Outcome = event.expiry_after_write() if self.changed else event.expiry_ms
         if change.action == GET_AND_EXPIRE:
             self._refuse_other_type(read.COUNTER)
-            strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+            strings = self._strings()
             if not strings:
                 return None
             found = strings[-1].value
@@ -548,7 +546,7 @@ class ElementWrite:
         raises = not counted or not sketches.includes(counted, registers)
         own = [element for element in counted if element.actor == self._actor]
         if event.merges and len(registers) == REGISTERS:
-            after = sketches.Writer(event.element(name, registers), event.now_ms, *event.horizon()).add(own, raises)
+            after = sketches.add(own, event.element(name, registers), raises, event.now_ms, event.rules)
         else:
             after = [event.element(name, sketches.union(own, registers))] if raises else None
         if after is None:
@@ -584,7 +582,7 @@ class ElementWrite:
         event.may_spare = may_spare
 
     def _exchange(self, change: Change) -> bytes | None:
-        strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+        strings = self._strings()
         self.event.taken += map(name_of_put, self._siblings[-1:])
         if change.value is None:
             self._clear_taken()
@@ -678,7 +676,7 @@ class ElementWrite:
 
     def _withdraw(self, name: bytes, elements: list[Element], value: ElementValue) -> int:
         if name == read.COUNTER:
-            strings = read.with_counter(self._siblings, self._counted(elements))
+            strings = self._strings()
             if strings and strings[-1].value == value:
                 return self._clear()
         elif elements:

@@ -26,25 +26,19 @@ class ExpiryForward:
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ForwardReply,)
 
-    def __init__(
-        self,
-        node: NodeContext,
-        request: ExpiryRequest,
-        replicas: tuple[int, ...],
-        reply: Callable[[ExpiryResult | Failure], None],
-    ) -> None:
+    def __init__(self, node: NodeContext, request: ExpiryRequest, replicas: tuple[int, ...], timeout_ms: int) -> None:
         self._node = node
         self._request = replace(request, timeout_ms=0)
         self._replicas = replicas
         self._candidates = list(filter(node.peers.usable, node.peers.in_order(replicas)))
-        self._reply = reply
+        self._timeout_ms = timeout_ms
         self._id = self._target = 0
         self._sent_ms = self._ends_ms = 0.0
 
-    def start(self, timeout_ms: int) -> None:
-        node, peers = self._node, self._node.peers
-        self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
-        self._id = peers.requests.open(self, timeout_ms)
+    def start(self, reply: Callable[[ExpiryResult | Failure], None]) -> None:
+        node, peers, self._reply = self._node, self._node.peers, reply
+        self._ends_ms = node.ports.clock.monotonic_ms() + self._timeout_ms
+        self._id = peers.requests.open(self, self._timeout_ms)
         node.load.in_flight += 1
         self._ask_next(peers.failure("unavailable", "no replica of this key could be reached", list(self._replicas)))
 

@@ -13,6 +13,7 @@ change, because a lagging replica would apply it to another value.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,10 +21,11 @@ from msgspec.structs import replace
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
+from quorate.base.steps import Wait, run
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import plan_put, plan_record
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import NO_PREVIOUS
@@ -55,111 +57,94 @@ class ExpiryOperation:
         self._grantor = grantor
         self._request = request
         self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
-        self._on_result = reply
-        self._lease: QuorumLease | None = None
-        self._result = ExpiryResult([])
+        self._reply = reply
 
     def start(self) -> None:
-        node, request = self._node, self._request
-        bucket = node.view.bucket(request.bucket)
-        partition, placement = node.place(bucket, request.bucket, request.key)
-        key = storage_key(partition, request.bucket, request.key)
-        self._release()
-        if node.view.is_retired(key):
-            node.change_expiry(replace(request, timeout_ms=self._left_ms()), self._reply)
-            return
-        if node.view.is_near(placement.read_replicas[0]):
-            self._lease = QuorumLease(self._grantor, key, EXPIRE)
-            self._lease.acquire(self._left_ms(), lambda: self._read(key))
-        else:
-            ExpiryForward(node, request, placement.read_replicas, self._reply).start(self._left_ms())
+        run(self._run(), self._reply)
 
-    def _read(self, key: bytes) -> None:
-        node, lease = self._node, self._lease
-        if lease is not None and lease.refusal is not None:
-            self._reply(node.load.put_failed(lease.refusal))
-            return
-        bucket = node.view.bucket_of(key)
-        # While this request waited for the lease, the bucket was deleted, replaced or changed to `conflicts=none`.
-        # Route the request again.
+    async def _run(self) -> ExpiryResult | Failure:
+        node, request = self._node, self._request
+        while True:
+            partition, placement = node.place(node.view.bucket(request.bucket), request.bucket, request.key)
+            key = storage_key(partition, request.bucket, request.key)
+            if node.view.is_retired(key):
+                return await self._route_again()
+            if not node.view.is_near(placement.read_replicas[0]):
+                forward = ExpiryForward(node, request, placement.read_replicas, self._left_ms())
+                return await Wait[ExpiryResult | Failure](forward.start)
+            lease = QuorumLease(self._grantor, key, EXPIRE)
+            await lease.acquired(self._left_ms())
+            result = node.load.put_failed(lease.refusal) if lease.refusal else await self._attempt(key, lease)
+            lease.release()
+            if result is not None:
+                return result
+            if self._left_ms() <= 1:
+                return node.load.put_failed(Failure("unavailable", TOO_LATE))
+
+    def _route_again(self) -> Wait[ExpiryResult | Failure]:
+        """Hand the request back to the router, because its bucket was deleted or has changed to `conflicts=none`."""
+        return Wait(partial(self._node.change_expiry, replace(self._request, timeout_ms=self._left_ms())))
+
+    async def _attempt(self, key: bytes, lease: QuorumLease) -> ExpiryResult | Failure | None:
+        """Read the key and change its TTL. Returns None if the ring has changed during the read."""
+        node, bucket = self._node, self._node.view.bucket_of(key)
         if bucket.serialised or node.view.is_retired(key):
-            self._release()
-            node.change_expiry(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
-            return
-        placement = bucket.placement_of(key)
-        r = bucket.properties.r_before_write
+            lease.release()
+            return await self._route_again()
+        get = self._new_get(key, bucket, lease)
+        read: GetResult | Failure = await Wait(get.start)
+        if isinstance(read, Failure):
+            return read
+        if not read.found:
+            return ExpiryResult([])
+        if self._request.strings_only and read.collection is not None:
+            return ExpiryResult([], read.collection)
+        if not get.merged or node.view.version != get.version:
+            return None
+        record, found = decode_record(get.merged), ExpiryResult(read.siblings, read.collection)
+        if all(one in get.incomplete for one in get.answers) and self._needs_replica(record):
+            return lacks_replica(node, get.placement)
+        if has_names(record.elements):
+            lease.release()  # The key's coordinator takes its own lease for this write.
+            return await self._change_elements(found)
+        changed = change_expiry(record, self._request.expiry_ms, node.ports.clock.wall_ms(), bucket.ttl_ms > 0)
+        if changed is record:
+            return found
+        written: PutResult | Failure = await Wait(partial(self._write, bucket, get.placement, key, changed))
+        if isinstance(written, Failure):
+            return written
+        return found if await lease.ended(self._left_ms()) else OVERTAKEN
+
+    def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:
+        placement, r = bucket.placement_of(key), bucket.properties.r_before_write
         # If this node is not a replica, its own answer comes only from hints. Require one more answer, unless it stands
         # in for an unreachable replica.
-        r += not (placement.coordinates or _stands_in(node, bucket, placement, r))
-        if lease is not None and lease.agreed_digest(r) != NO_PREVIOUS:
+        r += not (placement.coordinates or _stands_in(self._node, bucket, placement, r))
+        if lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1
-        get = node.new_get(bucket, placement, key, r, self._left_ms())
+        get = self._node.new_get(bucket, placement, key, r, self._left_ms())
         get.needed_for_absence = min(r, bucket.properties.r_before_write)
-        get.start(lambda result: self._on_read(get, bucket, placement, result))
-
-    def _on_read(
-        self, get: GetOperation, bucket: BucketView, placement: Placement, result: GetResult | Failure
-    ) -> None:
-        node = self._node
-        if isinstance(result, Failure):
-            self._reply(result)
-            return
-        if not result.found:
-            self._reply(ExpiryResult([]))
-            return
-        if self._request.strings_only and result.collection is not None:
-            self._reply(ExpiryResult([], result.collection))
-            return
-        if not get.merged or node.view.version != get.version:
-            # The ring has changed since the read, and the key may have other replicas now. Start again if time is left.
-            if self._left_ms() > 1:
-                self.start()
-            else:
-                self._reply(node.load.put_failed(Failure("unavailable", TOO_LATE)))
-            return
-        record = decode_record(get.merged)
-        self._result = ExpiryResult(result.siblings, result.collection)
-        if all(one in get.incomplete for one in get.answers) and self._needs_replica(record):
-            self._reply(lacks_replica(node, placement))
-        elif has_names(record.elements):
-            self._change_elements()
-        else:
-            self._change_strings(get.key, bucket, placement, record)
+        return get
 
     def _needs_replica(self, record: Record) -> bool:
         """True if the change deletes the key, or lets a string expire, which could uncover an older one."""
         expiry_ms = self._request.expiry_ms
         return expiry_ms > 0 and (not has_names(record.elements) or expiry_ms <= self._node.ports.clock.wall_ms())
 
-    def _change_strings(self, key: bytes, bucket: BucketView, placement: Placement, record: Record) -> None:
-        now_ms = self._node.ports.clock.wall_ms()
-        changed = change_expiry(record, self._request.expiry_ms, now_ms, bucket.ttl_ms > 0)
-        if changed is record:
-            self._reply(self._result)
-            return
-        put_result = PutResult(context_of(changed), len(without_losers(changed.siblings)))
-        self._write(bucket, placement, key, encode_record(changed), put_result)
-
-    def _change_elements(self) -> None:
+    async def _change_elements(self, found: ExpiryResult) -> ExpiryResult | Failure:
         """Change the TTL of a key with elements, through a write of the element `EXPIRY`."""
         request = self._request
-        self._release()  # The key's coordinator takes its own lease for this write.
         action = GET_AND_EXPIRE if request.strings_only else SWAP_EXPIRY
         change = Change(action, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
-
-        def on_changed(result: PutResult | Failure) -> None:
-            if isinstance(result, Failure):
-                self._reply(result)
-            elif result.outcomes == (None,):  # The key no longer exists.
-                self._reply(ExpiryResult([]))
-            else:
-                self._reply(_as_found(self._result, result))
-
         put = PutRequest(request.bucket, request.key, changes=(change,), timeout_ms=self._left_ms())
-        self._node.put(put, on_changed)
+        result: PutResult | Failure = await Wait(partial(self._node.put, put))
+        if isinstance(result, Failure):
+            return result
+        is_gone = result.outcomes == (None,)
+        return ExpiryResult([]) if is_gone else _as_found(found, result)
 
-    def _write(self, bucket: BucketView, placement: Placement, key: bytes, body: bytes, result: PutResult) -> None:
-        node = self._node
+    def _write(self, bucket: BucketView, placement: Placement, key: bytes, record: Record, reply: PutReply) -> None:
+        node, body = self._node, encode_record(record)
         may_store = not node.read_only_mode.reason and int.from_bytes(key[:2], "big") not in node.bootstrap.held_back
         kept = may_store and placement.stores
         as_hint = may_store and not kept and _stands_in(node, bucket, placement, bucket.w)
@@ -168,17 +153,11 @@ class ExpiryOperation:
         lacking = plan.lacks(bucket.needed(bucket.w, placement))
         if lacking > 0:
             message = f"a change of the TTL needs {bucket.w} nodes and {bucket.w - lacking} can be reached"
-            self._reply(node.load.put_failed(node.peers.failure("unavailable", message, plan.unusable)))
+            reply(node.load.put_failed(node.peers.failure("unavailable", message, plan.unusable)))
             return
-        operation = ExtendedPut(
-            node,
-            NewRecord(bucket, placement, key, body, NO_PREVIOUS),
-            plan,
-            bucket.w,
-            self._left_ms(),
-            result,
-            self._on_written,
-        )
+        result = PutResult(context_of(record), len(without_losers(record.siblings)))
+        new = NewRecord(bucket, placement, key, body, NO_PREVIOUS)
+        operation = ExtendedPut(node, new, plan, bucket.w, self._left_ms(), result, reply)
         if as_hint:
             operation.start(0, NO_PREVIOUS)
             return
@@ -187,24 +166,10 @@ class ExpiryOperation:
             operation.on_committed(False)
             return
         try:
-            node.storage.records.merge(key, body, bucket.last_write_wins, False, _written, operation)
-            node.storage.commits.wait(bucket.synced, _committed, operation)
+            node.storage.records.merge(key, body, bucket.last_write_wins, False, PutOperation.on_written, operation)
+            node.storage.commits.wait(bucket.synced, PutOperation.on_committed, operation)
         except StorageError as error:
             operation.refuse(Failure("unavailable", f"this node's disk failed: {error}"))
-
-    def _on_written(self, result: PutResult | Failure) -> None:
-        if isinstance(result, Failure) or self._lease is None:
-            self._reply(result if isinstance(result, Failure) else self._result)
-        else:
-            self._lease.end(self._left_ms(), lambda lasted: self._reply(self._result if lasted else OVERTAKEN))
-
-    def _reply(self, result: ExpiryResult | Failure) -> None:
-        self._release()
-        self._on_result(result)
-
-    def _release(self) -> None:
-        if self._lease is not None:
-            self._lease.release()
 
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
@@ -225,11 +190,3 @@ def _as_found(read: ExpiryResult, written: PutResult) -> ExpiryResult:
         return ExpiryResult([*read.siblings[:-1], replace(read.siblings[-1], value=found)])
     collection = None if read.collection is None else replace(read.collection, expiry_ms=found)
     return ExpiryResult([replace(one, expiry_ms=found) for one in read.siblings], collection)
-
-
-def _written(operation: PutOperation, written: bool) -> None:
-    operation.on_written(written)
-
-
-def _committed(operation: PutOperation, durable: bool) -> None:
-    operation.on_committed(durable)

@@ -5,6 +5,8 @@ Each change raises `Sibling.kind`, so a merge of two copies of the sibling keeps
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from quorate.base.limits import (
     CLOCK_SKEW_MAX_MS,
 )
@@ -83,15 +85,4 @@ def with_bucket_expiry(sibling: Sibling, expiry_ms: int) -> Sibling:
 
 
 def _with_expiry(sibling: Sibling, kind: int, expiry_ms: int) -> Sibling:
-    return Sibling(
-        sibling.actor,
-        sibling.counter,
-        sibling.time,
-        sibling.value,
-        sibling.content_type,
-        min(kind, KIND_MAX),
-        expiry_ms,
-        sibling.operation,
-        sibling.ended,
-        sibling.deleted,
-    )
+    return replace(sibling, kind=min(kind, KIND_MAX), expiry_ms=expiry_ms)

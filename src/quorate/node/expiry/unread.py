@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Context, Dot, Record, Sibling, VersionVector
-from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_names, value_elements
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import totals_in
@@ -99,14 +98,6 @@ def context_after_put(record: Record, seen: VersionVector, own: Sibling | None, 
 
 def without_strings(record: Record, strings: list[Sibling]) -> Record:
     return Record(record.clock, [one for one in record.siblings if one not in strings], record.elements)
-
-
-def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector:
-    """`clock`, lowered so that it covers none of `siblings`."""
-    lowered = dict(clock)
-    for one in siblings:
-        lowered[one.actor] = min(lowered.get(one.actor, 0), end_of_block(one.counter) - BLOCK)
-    return {actor: counter for actor, counter in lowered.items() if counter}
 
 
 def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules: Rules) -> list[Element]:

@@ -24,7 +24,7 @@ from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, pause, run
+from quorate.net.waits import Wait, pause, run, together
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.completions import Completions
 from quorate.node.leases.lease_table import HOLD_MS, TAKE, may_read_and_reset
@@ -245,7 +245,7 @@ class FirstRegion:
         session.use(True)
         while True:
             requests, self._waiting[key] = [one for one in self._waiting[key] if not one.answered], []
-            await Wait(partial(self._write, key, requests))
+            await together([Wait[None](partial(self._write, key, one)) for one in requests])
             session.is_in_doubt |= any(_may_be_in_doubt(one.outcome) for one in requests)
             written += requests
             retry_ends_ms = min(closes_ms, ports.clock.monotonic_ms() + RETRY_MS)
@@ -261,24 +261,17 @@ class FirstRegion:
         for one in served:
             one.answer(one.outcome if lasted else OVERTAKEN)
 
-    def _write(self, key: bytes, requests: list[WaitingRequest], done: Callable[[None], None]) -> None:
-        """Run the requests in this region, and answer those that have taken nothing."""
-        left = len(requests)
+    def _write(self, key: bytes, one: WaitingRequest, done: Callable[[None], None]) -> None:
+        """Run the request in this region, and answer it if it has taken nothing."""
 
-        def on_result(one: WaitingRequest, result: PutResult | Failure) -> None:
-            nonlocal left
-            one.outcome, left = result, left - 1
+        def on_result(result: PutResult | Failure) -> None:
+            one.outcome = result
             if isinstance(result, Failure) or not _has_taken(result):
                 one.answer(result)
-            if not left:
-                done(None)
-
-        for one in requests:
-            one.begun = True
-            reply = partial(on_result, one)
-            self._node.queues.do(key, one.request, one.w, self._left_ms([one]), reply, has_first_region_lease=True)
-        if not requests:
             done(None)
+
+        one.begun = True
+        self._node.queues.do(key, one.request, one.w, self._left_ms([one]), on_result, has_first_region_lease=True)
 
     def _left_ms(self, requests: list[WaitingRequest]) -> int:
         return max(1, int(max([one.ends_ms for one in requests]) - self._node.ports.clock.monotonic_ms()))

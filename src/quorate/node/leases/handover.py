@@ -12,7 +12,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.steps import run
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import Record
@@ -23,7 +22,7 @@ from quorate.node.leases.in_doubt import Prepared
 from quorate.node.leases.lease_rules import Refusal
 from quorate.node.leases.lease_table import is_of_move, takes_data
 from quorate.node.leases.messages import TakePrepare
-from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease, Sides, region_replicas, take_replicas
+from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease, region_replicas, take_replicas
 from quorate.node.leases.service import Leases
 from quorate.node.leases.taken_versions import Takings, completion_of
 from quorate.node.leases.takes import CompletionRecord, Take
@@ -82,7 +81,7 @@ class Handover:
             self._lease.is_in_doubt = self.prepares.are_unmet(())
         return is_allowed
 
-    def end(self, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
+    async def end(self, requests: list[WaitingRequest], timeout_ms: int) -> None:
         """Store any required completion records after the write. If that fails, those requests end as unknown."""
         self._look(requests)
         node, is_in_doubt = self._leases.node, self.prepares.are_unmet(requests)
@@ -95,19 +94,15 @@ class Handover:
         for one in requests:
             here, first = self._needs(one)
             completion = self._completion(one) if here or first else None
-            if completion is not None and first and self._first is not None:
+            if completion is None:
+                continue
+            if first and self._first is not None:
                 self._first.completions.append(completion)
-            elif completion is not None and first:
+            elif first:
                 here, sides = True, take_replicas(placement)
-            if completion is not None and here:
+            if here:
                 due[one] = completion
-        if due:
-            run(self._store(due, sides, timeout_ms), lambda _: done())
-        else:
-            done()
-
-    async def _store(self, due: dict[WaitingRequest, CompletionRecord], sides: Sides, timeout_ms: int) -> None:
-        if not await self._leases.completions.store(self._key, list(due.values()), sides, timeout_ms):
+        if due and not await self._leases.completions.store(self._key, list(due.values()), sides, timeout_ms):
             for one in due:
                 one.outcome = OVERTAKEN
 

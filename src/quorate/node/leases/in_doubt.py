@@ -8,6 +8,7 @@ idempotent.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -47,6 +48,18 @@ class Prepared(NamedTuple):
     """The replica sets that granted the coordinator its leases."""
 
 
+@dataclass
+class Attempt:
+    """One attempt at a pop or GETDEL, at its origin node. `since_ms` and `ring` are from when it began."""
+
+    request: PutRequest
+    has_left: HasLeft
+    since_ms: float
+    ring: StagedRing
+    prepared: Prepared | None = None
+    """The latest prepare that this attempt has accepted."""
+
+
 class _Undecidable(Exception):
     pass
 
@@ -54,26 +67,15 @@ class _Undecidable(Exception):
 class InDoubtTake:
     """Finds the outcome of one pop or GETDEL that failed after its prepare. It runs on the client's node."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        completions: Completions,
-        request: PutRequest,
-        prepared: Prepared,
-        since_ms: float,
-        ring: StagedRing,
-        has_left: HasLeft,
-    ) -> None:
-        """`since_ms` and `ring` are the time and the ring when the request began."""
-        assert request.origin_node is not None
+    def __init__(self, node: NodeContext, completions: Completions, attempt: Attempt) -> None:
+        request, prepared = attempt.request, attempt.prepared
+        assert request.origin_node is not None and prepared is not None
         self._node = node
         self._completions = completions
+        self._attempt = attempt
         self._request = request
         self._origin: OriginNode = request.origin_node
         self._outcomes = prepared.outcomes
-        self._since_ms = since_ms
-        self._ring = ring
-        self._has_left = has_left
         self._take = prepared.take
         self._removal = removal_of(prepared.take)
         partition = node.place(node.view.bucket(request.bucket), request.bucket, request.key)[0]
@@ -84,7 +86,7 @@ class InDoubtTake:
     async def resolve(self) -> PutResult | Failure | None:
         """Return the reply for the client, or None if the outcome stays unknown."""
         ports, attempt = self._node.ports, 0
-        while ports.clock.monotonic_ms() < self._since_ms + TAKE_IN_DOUBT_MS_MAX:
+        while ports.clock.monotonic_ms() < self._attempt.since_ms + TAKE_IN_DOUBT_MS_MAX:
             if self._is_abandoned():
                 return _LEFT
             attempt += 1
@@ -108,7 +110,9 @@ class InDoubtTake:
         sides = take_replicas(placement)
         self._sides.update(dict.fromkeys(sides))
         names = [change.name for change in self._removal]
-        found = await completions.read(self._key, names, self._since_ms, list(self._sides), self._possible_replicas())
+        found = await completions.read(
+            self._key, names, self._attempt.since_ms, list(self._sides), self._possible_replicas()
+        )
         if found is None:
             return None
         rivals = rivals_of(self._origin, found)
@@ -124,12 +128,12 @@ class InDoubtTake:
     def _is_abandoned(self) -> bool:
         """True if the request is a GETDEL whose client has left. It is then not completed, since the value would be
         lost."""
-        return self._request.changes[0].action == EXCHANGE and self._has_left()
+        return self._request.changes[0].action == EXCHANGE and self._attempt.has_left()
 
     def _possible_replicas(self) -> tuple[int, ...]:
         """All nodes that have been members since the request began, if this node may have missed a change of the key's
         replicas. Otherwise empty."""
-        before, now = self._ring, self._node.view.ring
+        before, now = self._attempt.ring, self._node.view.ring
         if now.version < before.version + _TWO_PLANS_VERSIONS:
             return ()
         return (*[one.number for one in before.members], *range(before.last_number + 1, now.last_number + 1))

@@ -10,7 +10,6 @@ write, and tried again once the key's first region has granted a lease (`node.le
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from quorate.base.failure import Failure
@@ -20,7 +19,7 @@ from quorate.node.crdt.changes import CLEAR, EXCHANGE, IF_UNCHANGED, LOCK_SOURCE
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import may_read_and_reset, needs_lease, takes_data
-from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease, no_majority_to_take
+from quorate.node.leases.quorum_lease import no_majority_to_take
 from quorate.node.requests import PutRequest
 
 _NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
@@ -69,18 +68,6 @@ def barred_resets(placement: Placement, requests: list[WaitingRequest], lacks_ma
         elif changes[0].action in (CLEAR, EXCHANGE, PATCH):
             break  # This request replaces the value, so later ones can read only this write's own increments.
     return barred
-
-
-def end_lease(lease: QuorumLease, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
-    """Release the lease after the write. If it was lost meanwhile, requests that needed it get an unknown outcome."""
-
-    def on_ended(lasted: bool) -> None:
-        for one in requests:
-            if not lasted and needs_lease(one.request.changes):
-                one.outcome = OVERTAKEN
-        done()
-
-    lease.end(timeout_ms, on_ended)
 
 
 def _edits_string(first: Change) -> bool:

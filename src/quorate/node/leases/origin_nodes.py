@@ -15,19 +15,20 @@ be gone.
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
 from quorate.base.failure import Code, Failure
-from quorate.base.steps import run
+from quorate.base.steps import Wait, run
 from quorate.dynamo.quorum.requests import Outcome, PutReply, PutResult
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import EXCHANGE, Change
 from quorate.node.crdt.elements import score_in
 from quorate.node.leases.completions import Completions
-from quorate.node.leases.in_doubt import HasLeft, InDoubtTake, Prepared
+from quorate.node.leases.in_doubt import Attempt, HasLeft, InDoubtTake, Prepared
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.leases.messages import TakePrepare, TakePrepareReply
 from quorate.node.requests import OriginNode, PutRequest
@@ -39,52 +40,6 @@ _UNRESOLVED: Final = Failure("unknown", "the replicas could not tell whether ano
 log = logging.getLogger(__name__)
 
 
-class _Attempt:
-    """One attempt at a pop or GETDEL, at its origin node."""
-
-    def __init__(self, node: NodeContext, asked: PutRequest, origin_node: OriginNode, has_left: HasLeft) -> None:
-        self.request = replace(asked, origin_node=origin_node)
-        self.has_left = has_left
-        self.prepared: Prepared | None = None
-        """The latest prepare that this attempt has accepted."""
-        self._node = node
-        self._asked = asked
-        self._since_ms = node.ports.clock.monotonic_ms()
-        self._ring = node.view.ring
-
-    def on_failure(self, failure: Failure, completions: Completions, timeout_ms: int, reply: PutReply) -> None:
-        """Handle a failed attempt. If its outcome is unknown: retry if no prepare came, or else find out what it
-        took."""
-        prepared, is_unknown = self.prepared, failure.kind == "unknown"
-        if prepared is None and is_unknown:
-            self._try_again(failure, timeout_ms, reply)
-        elif prepared is not None and (is_unknown or failure.code is Code.KEEPS_CHANGING):
-            run(self._resolve(prepared, completions), reply)
-        else:
-            reply(failure)
-
-    def _try_again(self, failure: Failure, timeout_ms: int, reply: PutReply) -> None:
-        """Retry an attempt that took nothing. The retry has an explicit timeout, which makes it the last."""
-        has_time = self._node.ports.clock.monotonic_ms() < self._since_ms + timeout_ms * 2 / 3
-        if has_time and not self._asked.timeout_ms:
-            self._node.put(replace(self._asked, timeout_ms=timeout_ms), reply)
-        else:
-            reply(Failure("unavailable", _NOT_PREPARED, failure.missing))
-
-    async def _resolve(self, prepared: Prepared, completions: Completions) -> PutResult | Failure:
-        node, request = self._node, self.request
-        take = InDoubtTake(node, completions, request, prepared, self._since_ms, self._ring, self.has_left)
-        node.ports.count("takes_in_doubt")
-        result = await take.resolve()
-        if isinstance(result, Failure) and result.kind == "unknown":
-            # A client that has closed only its sending side can still read this error.
-            return _with_data(result, request, prepared)
-        if result is not None:
-            return result
-        log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", request.key[:128])
-        return _with_data(_UNRESOLVED, request, prepared)
-
-
 class OriginNodes:
     """Tracks the pops and GETDELs of this node's clients, and answers their prepares."""
 
@@ -92,7 +47,7 @@ class OriginNodes:
         self._node = node
         self._completions = completions
         self._last = 0
-        self._attempts: dict[OriginNode, _Attempt] = {}
+        self._attempts: dict[OriginNode, Attempt] = {}
         """The attempts in flight. Each has its own id, so a prepare for an earlier attempt is refused."""
         self._clients: dict[OriginNode, HasLeft] = {}
         """For each request that `attend` has registered, a function that is True once its client has left."""
@@ -120,20 +75,45 @@ class OriginNodes:
         `reply` that tries to resolve an unknown outcome."""
         if asked.origin_node in self._attempts or not self._needs_prepare(asked):
             return asked, reply
-        has_left = _never if asked.origin_node is None else self._clients.get(asked.origin_node)
+        has_left = (lambda: False) if asked.origin_node is None else self._clients.get(asked.origin_node)
         if has_left is None:  # The client was already answered. No attempt is registered, so nothing can be taken.
             return asked, reply
-        origin_node = self._new_id()
-        attempt = self._attempts[origin_node] = _Attempt(self._node, asked, origin_node, has_left)
+        node, origin_node = self._node, self._new_id()
+        request = replace(asked, origin_node=origin_node)
+        attempt = self._attempts[origin_node] = Attempt(
+            request, has_left, node.ports.clock.monotonic_ms(), node.view.ring
+        )
 
         def close(result: PutResult | Failure) -> None:
             del self._attempts[origin_node]
             if isinstance(result, PutResult):
                 reply(result)
             else:
-                attempt.on_failure(result, self._completions, timeout_ms, reply)
+                run(self._recover(attempt, result, asked, timeout_ms), reply)
 
-        return attempt.request, close
+        return request, close
+
+    async def _recover(
+        self, attempt: Attempt, failure: Failure, asked: PutRequest, timeout_ms: int
+    ) -> PutResult | Failure:
+        """Handle a failed attempt. If its outcome is unknown, retry it, or after a prepare find out what it took."""
+        node, prepared = self._node, attempt.prepared
+        if failure.kind != "unknown" and (prepared is None or failure.code is not Code.KEEPS_CHANGING):
+            return failure
+        if prepared is None:
+            if asked.timeout_ms or node.ports.clock.monotonic_ms() >= attempt.since_ms + timeout_ms * 2 / 3:
+                return Failure("unavailable", _NOT_PREPARED, failure.missing)
+            # The retry has an explicit timeout, which makes it the last.
+            return await Wait[PutResult | Failure](partial(node.put, replace(asked, timeout_ms=timeout_ms)))
+        node.ports.count("takes_in_doubt")
+        result = await InDoubtTake(node, self._completions, attempt).resolve()
+        if result is None:
+            log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", asked.key[:128])
+            result = _UNRESOLVED
+        if isinstance(result, Failure) and result.kind == "unknown":
+            # A client that has closed only its sending side can still read this error.
+            return replace(result, taken=_taken(asked.changes, prepared.outcomes))
+        return result
 
     def _needs_prepare(self, request: PutRequest) -> bool:
         return takes_data(request.changes) and not self._node.view.bucket(request.bucket).serialised
@@ -166,14 +146,6 @@ class OriginNodes:
             if self.accept(origin_node, Prepared(outcomes, take, sides))
         ]
         self._node.peers.send(member, TakePrepareReply(message.id, accepted))
-
-
-def _never() -> bool:
-    return False
-
-
-def _with_data(failure: Failure, request: PutRequest, prepared: Prepared) -> Failure:
-    return replace(failure, taken=_taken(request.changes, prepared.outcomes))
 
 
 def _taken(changes: tuple[Change, ...], outcomes: tuple[Outcome, ...]) -> tuple[bytes, ...]:

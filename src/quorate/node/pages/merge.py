@@ -10,6 +10,7 @@ from collections.abc import Generator, Iterable, Iterator
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
+from quorate.base.steps import finished
 from quorate.dynamo.versions.record_types import Record, VersionVector
 from quorate.node.crdt.merge import sync_elements
 from quorate.node.pages import layout, reset_trees, tree
@@ -67,13 +68,7 @@ def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = 
     """
     if not is_paged(left) and not is_paged(right):
         return sync(left, right)
-    steps = merging(pages, left, right, earlier)
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            merge: Merge = end.value
-            return merge.record
+    return finished(merging(pages, left, right, earlier)).record
 
 
 def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fanout: int) -> Record | None:

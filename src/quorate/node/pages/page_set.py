@@ -45,8 +45,6 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
 class Made:
     """A page that an operation has made, and that is not stored yet."""
 
-    __slots__ = ("base", "children", "edits", "encoded", "rows")
-
     def __init__(self, rows: Rows, encoded: bytes) -> None:
         self.rows = rows
         self.encoded = encoded
@@ -123,25 +121,6 @@ def _ignore(key: bytes, root: bytes) -> None:
 
 class PageSet:
     """One operation's view of a key's pages: those on disk, and those it has made or fetched. It writes nothing."""
-
-    __slots__ = (
-        "_cached",
-        "_load",
-        "_on_read",
-        "backlog",
-        "fetched",
-        "fetched_bytes",
-        "incremental",
-        "key",
-        "made",
-        "misses",
-        "replaced",
-        "requires_steps",
-        "roots",
-        "selections",
-        "shown",
-        "sources",
-    )
 
     def __init__(
         self,

@@ -20,7 +20,7 @@ from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
 from quorate.node.crdt.changes import ADD, ADOPT, ASSIGN, CLEAR, DROP_EXPIRED, EXCHANGE, REMOVE, Change
 from quorate.node.crdt.elements import EXPIRY, HASH, LATEST, SORTED_SET, elements_of_type, value_elements
 from quorate.node.crdt.events import PILED_UP_MAX, ElementEvent
-from quorate.node.crdt.sums import may_drop_resets, observed_resets_in, require_room_for_resets, reset_elements
+from quorate.node.crdt.sums import is_gone, may_drop_resets, observed_resets_in, require_room_for_resets, reset_elements
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages import adoption, layout, reset_trees, tree
@@ -332,7 +332,7 @@ class PartialRecord:
     def _has_removed(self, observed: ObservedReset, after: Elements) -> bool:
         """True if `observed` records a reset rather than a new TTL, and the write has removed the counter shard."""
         is_named = observed.name in self._named.get(observed.name[:1], ())
-        return observed.reset and is_named and reset_trees.has_ended(observed, after)
+        return observed.reset and is_named and is_gone(observed, after)
 
     def _staying(self, built_on: Record, event: ElementEvent) -> Selection:
         """The filter for the elements that stay when a write drops expired ones (`node.expiry.key_epochs`)."""
@@ -342,8 +342,6 @@ class PartialRecord:
 
 class RecordWrite:
     """A write of elements to a record, paged or not. Apply the changes to `elements`, and then call `result`."""
-
-    __slots__ = ("_adoption", "_changes", "_fanout", "_pages", "_partial", "_precomputed", "elements")
 
     def __init__(
         self,

@@ -31,7 +31,7 @@ from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Actor, Dot, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, end_of_block
-from quorate.node.crdt.elements import OBSERVED_RESET, elements_of
+from quorate.node.crdt.elements import OBSERVED_RESET
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.shard_resets import as_resettable, with_observed_reset
 from quorate.node.crdt.sums import DELIVERY_MS, REPAIR_MS, RESETS_KEPT_MS, observed_resets_in, reset_elements, shard_of
@@ -253,14 +253,6 @@ def first_removed(trees: Elements, kind: bytes) -> bytes:
     """The root of the oldest tree that was kept when a whole collection of this type was reset, or b""."""
     resets = [element for element in trees if element.name.startswith(_PREFIX + kind + _RESETS)]
     return _tree_in(min(resets, key=lambda element: element.time)).tree.root if resets else b""
-
-
-def has_ended(observed: ObservedReset, values: Elements) -> bool:
-    """True if the counter shard that `observed` refers to is not among `values`."""
-    runs = [
-        shard_of(element) for element in elements_of(values, observed.name) if as_resettable(element.value) is not None
-    ]
-    return (observed.name, observed.actor, observed.run) not in runs
 
 
 def _continues(elements: Elements, seen: VersionVector, known: VersionVector) -> bool:

@@ -8,6 +8,7 @@ from typing import Final, cast
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import RECORD_BYTES_MAX
+from quorate.base.steps import run
 from quorate.dynamo.quorum.coordinator import refuse_growth
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
@@ -32,7 +33,7 @@ from quorate.node.plain.put import are_out_of_reach, element_coordinator, lacks_
 from quorate.node.plain.replacing import PlainPut, ReplacingPut, begin_second_round
 from quorate.node.plain.rewrites import as_changes, converted, hiding_older
 from quorate.node.requests import PutRequest
-from quorate.node.retries import ended_retries, repeat_reads, repeats
+from quorate.node.retries import repeat_reads, repeats
 
 _HIDING_LEVEL: Final = 10
 """The feature level from which nodes understand `Sibling.hides_older`."""
@@ -70,19 +71,21 @@ class PlainPath(Path):
         Returns True if the put must wait."""
         node, repeated = self.node, request.repeated
         if (repeated or _may_lack_parts(request)) and repeats.needs_read(node, put.placement, put.key, request):
-            then = partial(self._resume, put)
-            repeat_reads.catch_up(node, put.bucket, put.placement, put.key, request, put.timeout_ms, then)
+            run(repeat_reads.catch_up(node, put, request), partial(self._resume, put))
             return True
         if put.first_round is None and not repeated:
             return False
-        question = ended_retries.question_before(node, put.placement, put.key, request, put.first_round)
+        question = repeat_reads.question_before(node, put.placement, put.key, request, put.first_round)
         if question:
-            ended_retries.unless_ended(node, question, put.timeout_ms, put.reply, partial(self._go_on, put))
+            run(repeat_reads.unless_ended(node, question, put.timeout_ms), partial(self._go_on, put))
         return bool(question)
 
-    def _go_on(self, put: PlainPut, left_ms: int) -> None:
-        put.timeout_ms, put.has_caught_up = left_ms, True
-        self.coordinate_put(put)
+    def _go_on(self, put: PlainPut, left_ms: int | Failure) -> None:
+        if isinstance(left_ms, Failure):
+            self.refuse(put, left_ms)
+        else:
+            put.timeout_ms, put.has_caught_up = left_ms, True
+            self.coordinate_put(put)
 
     def _resume(self, put: Put, left_ms: int | Failure) -> None:
         """Route a put again after a wait, in which the ring or the bucket may have changed."""

@@ -216,7 +216,7 @@ class ExtendedPut(PutOperation):
 
     def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
         record.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS | FLAG_CHANGES_ELEMENTS)
-        successor = self._same_kind(record, plan, w, timeout_ms)
+        successor = type(self)(self.node, record, plan, w, timeout_ms, self.result, self.reply)
         successor.uncertain_copies, successor.conflicts = self.uncertain_copies, self.conflicts
         if self._is_paused:  # The peers report anew.
             successor.uncertain_copies = int(self.uncertain_copies > self._uncertain_peers and self._may_miss(record))
@@ -232,6 +232,3 @@ class ExtendedPut(PutOperation):
         except StorageError:
             return True
         return self.node.bootstrap.may_lack_writes(self.key) or stored is None or stored[2] != record.body
-
-    def _same_kind(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> ExtendedPut:
-        return ExtendedPut(self.node, record, plan, w, timeout_ms, self.result, self.reply)

@@ -16,8 +16,6 @@ from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.coordinator import HELD_BACK
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Conflict
-from quorate.dynamo.quorum.put_operation import NewRecord
-from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
@@ -55,9 +53,6 @@ class ReplacingPut(ExtendedPut):
 
     def _may_repeat(self) -> bool:
         return True
-
-    def _same_kind(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> ExtendedPut:
-        return ReplacingPut(self.node, record, plan, w, timeout_ms, self.result, self.reply)
 
     def _defers(self, member: int, message: Conflict) -> bool:
         """Start fetching the large collection that a replica has reported. Returns False, so that its reply counts

@@ -10,7 +10,7 @@ even under last-write-wins. A *second round* repeats a put to replace versions t
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -48,7 +48,6 @@ from quorate.node.expiry.kept_expiry import KeptExpiry, expiry_to_keep
 from quorate.node.expiry.late_extensions import spared_strings, with_room
 from quorate.node.expiry.strings import as_blind, resolve_expiry
 from quorate.node.expiry.unread import (
-    clock_before,
     context_after_put,
     context_with_room,
     strings_before,
@@ -102,14 +101,13 @@ _ENDED_MEANWHILE: Final = "another client may have changed, replaced or deleted 
 _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
 
-class Redo:
-    """A put that must be written again in its second round. It removes only the elements that the clock in `keeps`
-    covers, or all elements if `keeps` is None."""
+class Redo(NamedTuple):
+    """A put that must be written again in its second round."""
 
-    def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
-        self.own = own
-        self.seen = seen
-        self.keeps = keeps
+    own: Sibling
+    seen: Context
+    keeps: VersionVector | None
+    """The put removes only the elements that this clock covers. With None, it removes all."""
 
 
 def _result_beside_others(
@@ -253,28 +251,19 @@ class NodeVersions(NewVersions):
             if seen.unread and record is not None:
                 seen = context_with_room(seen, record, len(request.value), self._clock.wall_ms(), rules)
             seen = self._checked(record, without_unseen_rounds(record, seen), last_write_wins)
-            if request.keeps_expiry and (kept := self._expiry_to_keep(record, seen)).origin:
-                return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins, rules)
             if last_write_wins and record is not None and record.elements:
                 keeps_elements = seen.clock
+            if request.keeps_expiry and (kept := self._expiry_to_keep(record, seen)).origin:
+                is_own = kept.expiry_ms >= 0
+                expiry_ms = kept.expiry_ms if is_own else self._clock.wall_ms() + ttl_ms if ttl_ms else 0
+                kind = kept.kind(expiry_ms, is_own, False)
+                made = self._add(found, name, seen, replaces_all, request, kind, expiry_ms, keeps_elements, rules)
+                return _with_origin(made, kept)
         kind, expiry_ms = self._kind_and_expiry(key, request, ttl_ms, replaces_all)
         is_usual = seen is None and not (delete or request.repeated) and rules is HEALTHY
         if is_usual and record is not None and _is_one_value(record):
             return self._overwrite(record, marker, found[2], name, request, kind, expiry_ms)
-        return self._add(
-            found,
-            name,
-            seen,
-            replaces_all,
-            b"" if delete else request.value,
-            request.content_type,
-            kind,
-            expiry_ms,
-            operation,
-            request.repeated,
-            keeps_elements,
-            rules,
-        )
+        return self._add(found, name, seen, replaces_all, request, kind, expiry_ms, keeps_elements, rules)
 
     def _overwrite(
         self, old: Record, marker: int, digest: int, name: int, request: PutRequest, kind: int, expiry_ms: int
@@ -310,53 +299,17 @@ class NodeVersions(NewVersions):
             return KeptExpiry()
         return expiry_to_keep(record, self._clock.wall_ms())
 
-    def _add_keeping(
-        self,
-        found: Previous,
-        name: int,
-        seen: Context,
-        put: PutRequest,
-        kept: KeptExpiry,
-        ttl_ms: int,
-        lww: bool,
-        rules: Rules,
-    ) -> Coordinated:
-        own = kept.expiry_ms >= 0
-        expiry_ms = kept.expiry_ms if own else self._clock.wall_ms() + ttl_ms if ttl_ms else 0
-        kind, elements = (
-            kept.kind(expiry_ms, own, False),
-            seen.clock if lww and found[0] and found[0].elements else None,
-        )
-        made = self._add(
-            found,
-            name,
-            seen,
-            lww,
-            put.value,
-            put.content_type,
-            kind,
-            expiry_ms,
-            put.operation,
-            put.repeated,
-            elements,
-            rules,
-        )
-        return _with_origin(made, kept)
-
     def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
         """Add the puts that the client has read to its context `seen`, so that later attempts at them are ignored.
         Raises `CallerError` if a put with this context could make increments count twice."""
         if seen.marks or (record is not None and record.elements):
-            self._refuse_inexact(record, seen)
+            if lacks_totals(record, seen):
+                raise CallerError(_NO_TOTALS)
+            if record is not None and misses_register_write(record, seen):
+                raise CallerError(_CONVERTED)
+            if record is not None and outgrows_log(record, seen):
+                raise CallerError(_NO_LOG)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
-
-    def _refuse_inexact(self, record: Record | None, seen: Context) -> None:
-        if lacks_totals(record, seen):
-            raise CallerError(_NO_TOTALS)
-        if record is not None and misses_register_write(record, seen):
-            raise CallerError(_CONVERTED)
-        if record is not None and outgrows_log(record, seen):
-            raise CallerError(_NO_LOG)
 
     def _done_again(
         self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
@@ -385,12 +338,9 @@ class NodeVersions(NewVersions):
         name: int,
         seen: Context | None,
         replaces_all: bool,
-        value: bytes,
-        content_type: str,
+        request: PutRequest,
         kind: int,
         expiry_ms: int,
-        operation: int,
-        repeated: bool,
         keeps_elements: VersionVector | None,
         rules: Rules = HEALTHY,
     ) -> Coordinated:
@@ -399,6 +349,7 @@ class NodeVersions(NewVersions):
         With `keeps_elements`, the put replaces all siblings, but only the elements that this clock covers.
         """
         record, marker, previous_digest = found
+        value, operation, repeated = b"" if kind == TOMBSTONE else request.value, request.operation, request.repeated
         context = here = context_of(record)
         vouched = record is not None and vouches(marker, self._epochs.floor, self._member)
         since = 0 if seen is None else seen.since
@@ -412,7 +363,7 @@ class NodeVersions(NewVersions):
         now_ms, unread = self._clock.wall_ms(), []
         if since and record is not None and not replaces_all:
             unread = with_room(strings_before(record, since), record, len(value), now_ms, rules)
-        free = clock_before(unread, replaced) if unread else replaced
+        free = before_each(unread, replaced) if unread else replaced
         actor, marker = self._actor_of_put(
             record, marker if vouched else 0, None if replaces_all and keeps_elements is None else free
         )
@@ -421,7 +372,7 @@ class NodeVersions(NewVersions):
             time = min(context.time + 1, time)
         read = record if record is None or not unread else without_strings(record, unread)
         context = replace(context, ended=self._timed(context.ended)) if repeated and operation else context
-        new = update(read, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
+        new = update(read, context, actor, time, value, request.content_type, kind, expiry_ms, operation, repeated)
         if rules is not HEALTHY:
             new = _without_old_retries(new, (actor, new.clock[actor]), now_ms, rules)
         if since or context.marks or (record is not None and record.elements):
@@ -492,12 +443,11 @@ class NodeVersions(NewVersions):
         return PutResult(seen, len(without_losers(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
 
     def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
-        own, name = redo.own, key_hash(key)
-        value, kind, expiry_ms = own.value, own.kind, own.expiry_ms
-        made = self._add(
-            found, name, redo.seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, redo.keeps
+        own = redo.own
+        put = PutRequest(b"", b"", own.value, own.content_type, operation=own.operation)
+        made = _as_later_round(
+            self._add(found, key_hash(key), redo.seen, True, put, own.kind, own.expiry_ms, redo.keeps)
         )
-        made = _as_later_round(made)
         return made[0], made[1], made[2], NO_PREVIOUS, False
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:

@@ -53,12 +53,11 @@ def a_reset_counts_increments_again(patches: Patches) -> None:
 
 @_of_model("A sketch that grows keeps the elements that a delete has seen.", "hyperloglog", "reset", "race", "regions")
 def deleted_elements_return_with_a_sketch(patches: Patches) -> None:
-    def add_without_log(self: sketches.Writer, own: list[Element], raises: bool) -> list[Element] | None:
-        added = self._added
+    def add_without_log(own: list[Element], added: Element, raises: bool, *rest: Any) -> list[Element] | None:
         assert isinstance(added.value, bytes)
         return [replace(added, value=sketches.union(own, added.value))] if raises else None
 
-    patches.replace(sketches.Writer, "add", add_without_log)
+    patches.replace(sketches, "add", add_without_log)
 
 
 @mutant(

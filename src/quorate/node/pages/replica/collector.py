@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.errors import StorageError
 from quorate.base.keyspace import prefix_end
 from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
@@ -30,6 +30,7 @@ from quorate.node.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_o
 from quorate.node.pages.replica.store import Guard
 from quorate.node.pages.replica.transfer import PageTransfer
 from quorate.node.pages.replica.writer import PageWriter
+from quorate.storage.commit_queue import no_waiter
 
 log: Final = logging.getLogger(__name__)
 
@@ -114,7 +115,7 @@ class PageCollector:
                     verified_ms = clock.monotonic_ms() if verifies else verified_ms
                     break
                 start = prefix_end(page_key(key))
-                if verifies or not self._size_of(key):
+                if verifies or not paged_bytes(self._record_of(key)):
                     due.append(key)
                 await pause(self._ports, 5 * _PAUSE_MS)
             await self._collect(due, admitted=True)
@@ -123,10 +124,6 @@ class PageCollector:
         """The storage key that owns the first page at or after the engine's key `start`."""
         first = next(iter(self._ports.engine.scan(Space.DATA, start, LOGS)), None)
         return None if first is None else first[0][len(page_key(b"")) : -ID_BYTES]
-
-    def _size_of(self, key: bytes) -> int:
-        """The size of the paged collection in this node's record of `key`, or 0 if there is none."""
-        return paged_bytes(self._record_of(key))
 
     def _record_of(self, key: bytes) -> Record | None:
         try:
@@ -159,7 +156,7 @@ class PageCollector:
                     self._store.begin_guard(key, self._held_roots(key))
                     self._store.written.pop(key, None)
                     own[key] = self._store.logs.number
-            except (StorageError, DamagedRecord) as error:
+            except StorageError as error:
                 log.debug("the pages of %r are not collected now: %s", key, error)
             if not place % SCAN_CHUNK_RECORDS:
                 await pause(self._ports, _PAUSE_MS)
@@ -240,7 +237,7 @@ class PageCollector:
         log.error("pages of a stored collection are missing, and no other node has sent them (key %r)", key)
         unchanged = before is not None and before == self._storage.records.read(key, remember=False)
         if unchanged and self._transfer.reaches_other_replicas(key) and await self._has_holes(key):
-            self._storage.commits.put(key, b"\0", False, lambda argument, durable: None, None)
+            self._storage.commits.put(key, b"\0", False, no_waiter, None)
             self._storage.records.on_damaged(key)
 
     async def _has_holes(self, key: bytes) -> bool:

@@ -66,8 +66,6 @@ CONFLICT: Final = -5
 class Guard:
     """The pages of one key that have been used since its garbage collection began, and must survive it."""
 
-    __slots__ = ("added", "roots")
-
     def __init__(self, roots: Iterable[bytes]) -> None:
         self.roots = dict.fromkeys(roots)
         """The roots of trees that must survive whole."""
@@ -78,14 +76,6 @@ class Guard:
 
 def _ignore(*arguments: object) -> None:
     pass
-
-
-def _no_record(key: bytes) -> Record | None:
-    return None
-
-
-def _never(key: bytes) -> bool:
-    return False
 
 
 class PageStore:
@@ -103,7 +93,7 @@ class PageStore:
         self._on_read: Callable[[bytes, bytes], None] = self.logs.use
         self._early: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
         """Pages pushed by peers that arrived before the trees they build on. `take_early` retries them."""
-        self.may_log: Callable[[bytes], bool] = _never
+        self.may_log: Callable[[bytes], bool] = lambda key: False
         """Returns True if a key's pages may be logged. `PageTransfer` sets this and the other network callbacks."""
         self._last_roots: dict[bytes, list[bytes]] = {}
         """For each storage key, the roots of its last record, known to be stored. The next write builds on them."""
@@ -121,7 +111,7 @@ class PageStore:
         """Called with (sender, message, age in ms, error). Fetches the missing pages, and redelivers the message."""
         self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = _ignore
         self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _ignore
-        self.own_record: Callable[[bytes], Record | None] = _no_record
+        self.own_record: Callable[[bytes], Record | None] = lambda key: None
         """Returns this node's record of a storage key, into which peers' records are merged."""
         self._held: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
         """For each storage key and holder, the trees that the holder works on, and until when they are kept."""
