@@ -171,7 +171,7 @@ class UnreliableEngine(MemoryEngine):
 
     def _successor(self, *, clean: bool, lost: bool) -> UnreliableEngine:
         heir = UnreliableEngine(self._scheduler, sync_delay_ms=self._sync_delay_ms)
-        heir._values, heir._keys = self._values, self._keys
+        heir._values = self._values
         heir._undo, heir._batches = self._undo, self._batches
         heir._suspect = self._suspect or lost or self._broken is not None
         heir._failures = self._failures
@@ -181,7 +181,7 @@ class UnreliableEngine(MemoryEngine):
         heir._witness = max(self._witness, Witness.SILENT if lost else Witness.AGREES)
         heir._report = OpenReport(fresh, clean or fresh, heir._suspect, heir._witness)
         self._open, self._dead = False, True
-        self._values, self._keys, self._undo = [], [], []
+        self._values, self._undo = [], []
         return heir
 
     def _maybe_fail(self, operation: Operation) -> None:
