@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.adapters.transport.tls import make_tls
-from quorate.server.checks.network import ask_peers
+from quorate.server.doctor import ask_peers
 from tests.conftest import Cluster, run_cli
 
 pytestmark = pytest.mark.integration

@@ -18,6 +18,7 @@ reads would move to other regions is not migrated (`misread_buckets`).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -52,8 +53,14 @@ def migrated_ring(value: RingValue) -> RingValue:
 
 def migrated_ledger(state: LedgerState) -> LedgerState:
     """`state` with its ring and its vote migrated. Raises `PeerError`."""
-    accepted = state.accepted and replace(state.accepted, value=migrated_ring(state.accepted.value))
-    return replace(state, ring=migrated_ring(state.ring), accepted=accepted)
+    return with_rings(state, migrated_ring)
+
+
+def with_rings(state: LedgerState, change: Callable[[RingValue], RingValue]) -> LedgerState:
+    accepted = state.accepted
+    if accepted is not None:
+        accepted = replace(accepted, value=change(accepted.value))
+    return replace(state, ring=change(state.ring), accepted=accepted)
 
 
 def first_ring(metadata: ClusterMetadata, level: int) -> RingValue:

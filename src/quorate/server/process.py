@@ -33,8 +33,8 @@ from quorate import __version__
 from quorate._compiled import BUILD
 from quorate._platform import allow_open_files, memory_bytes
 from quorate._process import settle_allocator, settle_garbage_collector
-from quorate.adapters.metrics.facts import Facts
 from quorate.adapters.metrics.registry import Metrics
+from quorate.adapters.metrics.series import Facts
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
 from quorate.adapters.storage.failures import damaged_store
 from quorate.adapters.transport.tcp import TcpTransport
@@ -339,7 +339,7 @@ class NodeProcess:
             SecretsInUse(self._configuration.secret, self._configuration.data, transport.use_credentials).on_ring
         )
         shared = self._configuration.cluster if self._supervised else ""
-        copy = RingCopy(self._directory, self._standing.founding, self._standing.identity.number, shared)
+        copy = RingCopy(self._directory, self._standing.cluster, self._standing.identity.number, shared)
         node.watch_ring(copy.on_ring)
         return copy
 

@@ -105,7 +105,7 @@ def test_a_node_is_who_it_was_or_says_what_is_damaged(node: dict[str, bytes], fo
             assert names_the_next_step(error), what
             refused += 1
             continue
-        assert (standing.identity, standing.founding) == (whole.identity, whole.founding), what
+        assert (standing.identity, standing.cluster) == (whole.identity, whole.cluster), what
         assert not standing.is_new and not standing.newborn, what
         started += 1
     print(name, len(node[name]), {"started": started, "refused": refused})  # Shown on demand: pytest -s

@@ -340,8 +340,8 @@ def test_a_file_is_new_until_a_node_has_served_by_it(tmp_path: Path) -> None:
     assert first.new_cluster and identify(configuration, directory).new_cluster, "it was killed before it served"
 
     async def serve() -> None:
-        copy = RingCopy(directory, first.founding, 1)
-        copy.on_ring(first.founding.founding())
+        copy = RingCopy(directory, first.cluster, 1)
+        copy.on_ring(first.cluster.founding())
         await copy.written()
 
     asyncio.run(serve())

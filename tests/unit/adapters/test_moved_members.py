@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.adapters.transport.moved_members import MeetingPlaces
+from quorate.adapters.transport.roster import MeetingPlaces
 
 PLACES = ["a:1", "b:1", "c:1"]
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.adapters.storage.background_threads import NICENESS, lower_background_priority
 from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.adapters.storage.rocksdb_options import NICENESS, lower_background_priority
 
 pytestmark = pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="threads are listed by Linux's /proc")
 

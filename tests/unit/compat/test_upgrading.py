@@ -43,7 +43,6 @@ from quorate.node.membership.secrets import id_of_key
 from quorate.node.tombstones.stamp_store import PREFIX as STAMPS_PREFIX
 from quorate.node.tombstones.stamps import CollectionStamps
 from quorate.server.backups.parts import Part, chosen_backup, verify
-from quorate.server.checks.doctor import examine
 from quorate.server.cluster.cluster_file import (
     found_cluster,
     keep_secret,
@@ -55,6 +54,7 @@ from quorate.server.cluster.detaching import detach
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_as, write_document
+from quorate.server.doctor import examine
 from quorate.server.process import run_node
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import unpack

@@ -19,7 +19,7 @@ PATIENT_FILES = frozenset(
     {
         "src/quorate/cli/data/feeds.py",
         "src/quorate/cli/data/indexes.py",
-        "src/quorate/adapters/storage/rocksdb_flush.py",
+        "src/quorate/adapters/storage/rocksdb_space.py",
         "src/quorate/server/directory/data_directory.py",
         "src/quorate/cli/connections/cluster_link.py",
         "src/quorate/cli/connections/link.py",

@@ -86,7 +86,8 @@ def test_a_part_notes_that_its_node_was_receiving_hints() -> None:
     assert cluster.hints()
     cluster.join(1)
     cluster.world.run(2)
-    assert [_Written("", IDS[0], node).receives_hints for node in cluster.nodes.values()] == [True, False, False, False]
+    parts = [_Written("", IDS[0], node, regional=False) for node in cluster.nodes.values()]
+    assert [part.receives_hints for part in parts] == [True, False, False, False]
     cluster.world.run(10_000)
     assert not _Written("", IDS[0], cluster.nodes[1]).receives_hints
 

@@ -13,10 +13,9 @@ from quorate.base.errors import CallerError, StorageError
 from quorate.base.ports import Space
 from quorate.server.backups import writer as writer_module
 from quorate.server.backups.parts import (
-    backup_ids,
+    Folder,
     chosen_backup,
     folder_of,
-    read_backup,
     verify,
 )
 from quorate.server.backups.writer import BackupFailed, PartWriter, prune
@@ -72,15 +71,15 @@ def test_what_was_broken_off_is_removed_by_the_next_one(node: Node) -> None:
     node.write(b"a")
     with pytest.raises(BackupFailed, match="stopped"):
         node.back_up(IDS[0], cancelled=True)
-    assert backup_ids(node.folder) == []
+    assert Folder(node.folder).ids() == []
     half = node.folder / IDS[1] / "n1" / "store"
     half.mkdir(parents=True)
-    assert read_backup(node.folder, IDS[1]).parts == {}
+    assert Folder(node.folder).read(IDS[1]).parts == {}
     node.back_up(IDS[2])
     assert not half.exists()
     with pytest.raises(BackupFailed, match="exists already"):
         node.back_up(IDS[2])
-    assert list(read_backup(node.folder, IDS[2]).parts) == ["n1"], "and stays"
+    assert list(Folder(node.folder).read(IDS[2]).parts) == ["n1"], "and stays"
 
 
 def test_a_folder_has_the_backups_of_one_cluster_in_their_order(node: Node) -> None:
@@ -90,7 +89,7 @@ def test_a_folder_has_the_backups_of_one_cluster_in_their_order(node: Node) -> N
     node.cluster_id = "d" * 32
     with pytest.raises(BackupFailed, match="another cluster, cccc"):
         node.back_up(IDS[2])
-    assert backup_ids(node.folder) == [IDS[1]]
+    assert Folder(node.folder).ids() == [IDS[1]]
 
 
 @pytest.mark.extended
@@ -106,7 +105,7 @@ def test_only_one_of_two_clusters_gets_a_new_folder(tmp_path: Path, monkeypatch:
 
     monkeypatch.setattr(PartWriter, "_check_room", interrupted)
     node.back_up(IDS[0])
-    assert list(read_backup(node.folder, IDS[0]).parts) == ["n1"]
+    assert list(Folder(node.folder).read(IDS[0]).parts) == ["n1"]
     with pytest.raises(BackupFailed, match="another cluster"):
         other.back_up(IDS[1])
     other.cluster_id = node.cluster_id
@@ -145,7 +144,7 @@ def test_a_damaged_list_of_files_is_no_list(node: Node) -> None:
     node.back_up(IDS[0])
     path = node.folder / IDS[0] / "n1" / "part.json"
     path.write_bytes(path.read_bytes().replace(b'"n1"', b'"n2"'))
-    backup = read_backup(node.folder, IDS[0])
+    backup = Folder(node.folder).read(IDS[0])
     assert backup.parts == {} and "damaged" in backup.problems["n1"]
     assert node.back_up(IDS[1]).copied_bytes > 0, "the next one goes without it"
 
@@ -158,7 +157,7 @@ def test_old_backups_are_removed_with_the_parts_of_nodes_that_have_left(node: No
     assert prune(node.folder, "n2", 1) == [], "it has no part in any"
     assert prune(node.folder, "n1", 4) == []
     assert prune(node.folder, "n1", 2) == IDS[:2]
-    assert backup_ids(node.folder) == IDS[2:]
+    assert Folder(node.folder).ids() == IDS[2:]
     assert sorted(entry.name for entry in node.folder.iterdir()) == [*IDS[2:], "cluster", "notes"]
     assert len(keys_in(IDS[3], node)) == 0, "shared files stay"
 
@@ -195,4 +194,4 @@ def test_unfinished_parts_are_removed_before_the_store_is_copied(node: Node) -> 
     copy_store = node.copy_store
     node.copy_store = lambda copy: pytest.fail("the disk is full") if half.exists() else copy_store(copy)
     node.back_up(IDS[1])
-    assert list(read_backup(node.folder, IDS[1]).parts) == ["n1"]
+    assert list(Folder(node.folder).read(IDS[1]).parts) == ["n1"]

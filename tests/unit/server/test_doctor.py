@@ -9,11 +9,18 @@ from pathlib import Path
 import pytest
 
 from quorate.base.limits import MIB
-from quorate.server.checks import network
-from quorate.server.checks.doctor import examine
-from quorate.server.checks.host import Finding, check_disk, check_memory
-from quorate.server.checks.network import Peer, check_clock, check_names, check_peers
+from quorate.server import doctor
 from quorate.server.configuration import NodeConfiguration
+from quorate.server.doctor import (
+    Finding,
+    Peer,
+    check_clock,
+    check_disk,
+    check_memory,
+    check_names,
+    check_peers,
+    examine,
+)
 from tests.certificates import DAY_S, Authority
 
 LISTEN = {"client": "n4:7401", "http": "n4:7501", "peer": "n4:7601"}
@@ -69,9 +76,9 @@ def test_a_name_server_that_does_not_answer_costs_a_bounded_time(monkeypatch: py
         answer.wait(60)
         raise OSError("no answer")
 
-    monkeypatch.setattr(network, "RESOLVE_S_MAX", 0.05)
+    monkeypatch.setattr(doctor, "RESOLVE_S_MAX", 0.05)
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    assert network.resolve(["n1:7601", "n2:7601"]) == {}
+    assert doctor.resolve(["n1:7601", "n2:7601"]) == {}
     assert not answer.is_set()
     answer.set()
 

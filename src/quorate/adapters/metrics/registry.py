@@ -6,13 +6,13 @@ It uses a custom collector, because the library's own counters take a lock for e
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import accumulate
 
 from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, GCCollector, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from quorate.adapters.metrics.facts import Facts
-from quorate.adapters.metrics.series import SERIES, Series
+from quorate.adapters.metrics.series import SERIES, Facts, Series
 from quorate.base.measures import BOUNDS_MS, LatencyHistogram
 
 REGIONAL = "quorate_region_"
@@ -20,30 +20,20 @@ REGIONAL = "quorate_region_"
 _BOUNDS = [repr(bound / 1000) for bound in BOUNDS_MS]
 
 
-class NodeCollector(Collector):
-    """Collects the series of one node. It calls `facts` once for each scrape."""
+class Metrics(Collector):
+    """Produces the response to `GET /metrics`. It calls `facts` once for each scrape."""
 
     def __init__(self, facts: Callable[[], Facts]) -> None:
         self._facts = facts
-
-    def describe(self) -> list[Metric]:
-        """Return no descriptions, so that the library does not scrape the node when the collector is registered."""
-        return []
+        self._registry = CollectorRegistry(auto_describe=False)  # Otherwise registering would scrape the node.
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+        GCCollector(registry=self._registry)
 
     def collect(self) -> Iterator[Metric]:
         facts = self._facts()
         families = (_family(series, facts) for series in SERIES)
         return (family for family in families if family.samples or not family.name.startswith(REGIONAL))
-
-
-class Metrics:
-    """Produces the response to `GET /metrics`."""
-
-    def __init__(self, facts: Callable[[], Facts]) -> None:
-        self._registry = CollectorRegistry()
-        self._registry.register(NodeCollector(facts))
-        ProcessCollector(registry=self._registry)
-        GCCollector(registry=self._registry)
 
     def scrape(self) -> tuple[str, bytes]:
         """Return the content type and the body of the response."""
@@ -65,9 +55,4 @@ def _family(series: Series, facts: Facts) -> Metric:
 
 def _cumulative(histogram: LatencyHistogram) -> list[tuple[str, float]]:
     """Convert `histogram` to Prometheus buckets: each upper bound in seconds, and the number of requests within it."""
-    total = 0
-    buckets: list[tuple[str, float]] = []
-    for bound, count in zip([*_BOUNDS, "+Inf"], histogram.counts, strict=True):
-        total += count
-        buckets.append((bound, total))
-    return buckets
+    return list(zip([*_BOUNDS, "+Inf"], accumulate(histogram.counts), strict=True))

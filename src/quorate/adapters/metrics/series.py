@@ -14,8 +14,34 @@ from typing import Any, Literal
 
 import msgspec
 
-from quorate.adapters.metrics.facts import Facts
-from quorate.base.measures import LatencyHistogram
+from quorate.base.measures import LatencyHistogram, Measures
+
+
+class Facts(msgspec.Struct, frozen=True):
+    """The state of a node at the time of one scrape."""
+
+    report: dict[str, Any]
+    """The node's report about itself, as `quorate status` shows it."""
+    measures: Measures
+    loop_lag: LatencyHistogram
+    connections: dict[str, int]
+    """The number of client connections for each protocol."""
+    partitions_owned: int
+    members: int
+    build: dict[str, str]
+    """The labels of the build metric: `version`, `engine`, `node` and `cluster_id`."""
+    unencrypted: int = 0
+    """The number of clients that are connected without TLS."""
+    disk_bytes: int | None = None
+    """The size of the store's tables and logs. None if the store is in memory."""
+    compactions: int = 0
+    certificate_expires_s: float | None = None
+    """When the certificate for clients expires, in Unix seconds. None if the node has no such certificate."""
+    peer_certificate_expires_s: float | None = None
+    """When the certificate for connections between nodes expires, in Unix seconds."""
+    store_rebuilt_s: float | None = None
+    """When this process last rebuilt a damaged store, in seconds since 1970."""
+
 
 Sample = tuple[tuple[str, ...], Any]
 """The label values and the value of one sample. The value of a histogram is a `LatencyHistogram`."""
@@ -42,13 +68,18 @@ def _one(value: Callable[[Facts], float | None]) -> Read:
     return read
 
 
-def _event(event: str) -> Read:
-    return _one(lambda facts: facts.report["counters"].get(event, 0))
-
-
 def _counted(name: str, event: str, help_text: str, advice: str = "") -> Series:
     """Declare a counter that exports the node's own count of `event`."""
-    return Series(name, "counter", help_text, _event(event), (), advice)
+    return Series(name, "counter", help_text, _one(lambda facts: facts.report["counters"].get(event, 0)), (), advice)
+
+
+def _gauge(name: str, help_text: str, value: Callable[[Facts], float | None], advice: str = "") -> Series:
+    return Series(name, "gauge", help_text, _one(value), (), advice)
+
+
+def _reported(name: str, field: str, help_text: str, advice: str = "") -> Series:
+    """Declare a gauge that exports one `field` of the node's report."""
+    return _gauge(name, help_text, lambda facts: facts.report[field], advice)
 
 
 def _requests(facts: Facts) -> Iterable[Sample]:
@@ -60,9 +91,7 @@ def _requests(facts: Facts) -> Iterable[Sample]:
 
 
 def _latencies(facts: Facts) -> Iterable[Sample]:
-    measures = facts.measures
-    found: list[tuple[str, LatencyHistogram]] = [("get", measures.get_latency), ("put", measures.put_latency)]
-    return [((kind,), histogram) for kind, histogram in found]
+    return [(("get",), facts.measures.get_latency), (("put",), facts.measures.put_latency)]
 
 
 def _per_replica(what: str) -> Read:
@@ -101,14 +130,10 @@ SERIES: tuple[Series, ...] = (
         "quorate_build_info", "gauge", "Always 1. The labels identify the node and its version.",
         lambda facts: [(tuple(facts.build.values()), 1)], ("version", "engine", "node", "cluster_id"),
     ),
-    Series(
-        "quorate_up", "gauge", "1 if this node accepts writes, 0 if it is fenced, waits for other nodes, or has left.",
-        _one(lambda facts: float(facts.report["state"] == "up")),
-    ),
-    Series(
-        "quorate_ready", "gauge", "1 if clients should use this node, as `/readyz` reports.",
-        _one(lambda facts: float(not facts.report["not_ready_because"])),
-    ),
+    _gauge("quorate_up", "1 if this node accepts writes, 0 if it is fenced, waits for other nodes, or has left.",
+           lambda facts: float(facts.report["state"] == "up")),
+    _gauge("quorate_ready", "1 if clients should use this node, as `/readyz` reports.",
+           lambda facts: float(not facts.report["not_ready_because"])),
     # Metrics of client requests.
     Series(
         "quorate_requests_total", "counter",
@@ -122,26 +147,15 @@ SERIES: tuple[Series, ...] = (
         "Time from when the coordinator receives a request to its answer, including the wait for the quorum.",
         _latencies, ("kind",),
     ),
-    Series(
-        "quorate_requests_in_flight", "gauge", "Requests that are waiting for their quorum.",
-        _one(lambda facts: facts.report["in_flight_requests"]), (),
-        "Near `quorate_requests_in_flight_max`: the node is about to shed load.",
-    ),
-    Series(
-        "quorate_requests_in_flight_max", "gauge", "The current limit of requests in flight, which adapts to latency.",
-        _one(lambda facts: facts.report["requests_in_flight_max"]),
-    ),
+    _reported("quorate_requests_in_flight", "in_flight_requests", "Requests that are waiting for their quorum.",
+              "Near `quorate_requests_in_flight_max`: the node is about to shed load."),
+    _reported("quorate_requests_in_flight_max", "requests_in_flight_max",
+              "The current limit of requests in flight, which adapts to latency."),
     _counted("quorate_requests_shed_total", "requests_shed", "Requests refused because too many were in flight."),
-    Series(
-        "quorate_clients_held_bytes", "gauge",
-        "Memory that requests and responses of clients take up. Connections with up to 32 KiB do not count.",
-        _one(lambda facts: facts.report["clients_held_bytes"]), (),
-        "Near `quorate_clients_held_bytes_max`: clients send or read large values slowly, or too many at once.",
-    ),
-    Series(
-        "quorate_clients_held_bytes_max", "gauge", "Limit for all clients together.",
-        _one(lambda facts: facts.report["clients_held_bytes_max"]),
-    ),
+    _reported("quorate_clients_held_bytes", "clients_held_bytes",
+              "Memory that requests and responses of clients take up. Connections with up to 32 KiB do not count.",
+              "Near `quorate_clients_held_bytes_max`: clients send or read large values slowly, or too many at once."),
+    _reported("quorate_clients_held_bytes_max", "clients_held_bytes_max", "Limit for all clients together."),
     _counted("quorate_clients_closed_for_memory_total", "clients_closed_for_memory",
              "Connections closed because others needed their memory."),
     _counted("quorate_strangers_dropped_total", "strangers_dropped",
@@ -179,15 +193,11 @@ SERIES: tuple[Series, ...] = (
              "Near the number of commits: many clients write the same keys."),
     _counted("quorate_transaction_aborts_total", "transaction_aborts",
              "Transactions that failed, or did nothing because a watched key had changed."),
-    Series(
-        "quorate_open_intents", "gauge", "Keys on this node that an unfinished transaction holds.",
-        _one(lambda facts: facts.report.get("open_intents", 0)), (),
-        "Above 0 without load: a majority of some key's replicas is unreachable. See `quorate status`.",
-    ),
-    Series(
-        "quorate_groups_led", "gauge", "Replica groups of `conflicts=none` keys that this node leads.",
-        _one(lambda facts: len(facts.report.get("groups", {}).get("leading", ()))),
-    ),
+    _gauge("quorate_open_intents", "Keys on this node that an unfinished transaction holds.",
+           lambda facts: facts.report.get("open_intents", 0),
+           "Above 0 without load: a majority of some key's replicas is unreachable. See `quorate status`."),
+    _gauge("quorate_groups_led", "Replica groups of `conflicts=none` keys that this node leads.",
+           lambda facts: len(facts.report.get("groups", {}).get("leading", ()))),
     _counted("quorate_group_takeovers_total", "group_takeovers", "Times that this node began to lead a replica group.",
              "Rising without restarts or changes of the ring: a node or link keeps failing."),
     _counted("quorate_intents_recovered_total", "intents_recovered",
@@ -198,11 +208,9 @@ SERIES: tuple[Series, ...] = (
         _per_replica("hints"), ("home",),
     ),
     Series("quorate_hints_bytes", "gauge", "Size of these hints.", _per_replica("bytes"), ("home",)),
-    Series(
-        "quorate_hints_bytes_max", "gauge", "Limit for all hints together.",
-        _one(lambda facts: facts.report["hints"]["bytes_max"]), (),
-        "When the sum reaches it, new hints are refused, and anti-entropy repairs the replicas instead.",
-    ),
+    _gauge("quorate_hints_bytes_max", "Limit for all hints together.",
+           lambda facts: facts.report["hints"]["bytes_max"],
+           "When the sum reaches it, new hints are refused, and anti-entropy repairs the replicas instead."),
     _counted("quorate_hints_delivered_total", "hints_delivered", "Hints delivered to their replica."),
     _counted("quorate_hints_redirected_total", "hints_redirected",
              "Hints given to the other replicas because theirs was away for too long."),
@@ -226,54 +234,46 @@ SERIES: tuple[Series, ...] = (
              "Growing constantly: replicas keep diverging. Check clocks, disks and the log."),
     _counted("quorate_anti_entropy_sent_records_total", "records_sent_in_repair", "Records sent in repair."),
     _counted("quorate_anti_entropy_bytes_total", "exchange_bytes", "Payload of exchanges."),
-    Series(
-        "quorate_anti_entropy_age_seconds", "gauge",
-        "Age of the least recent comparison of any partition; absent until all were compared.",
-        _one(lambda facts: facts.report["anti_entropy"]["all_compared_within_s"]),
-    ),
+    _gauge("quorate_anti_entropy_age_seconds",
+           "Age of the least recent comparison of any partition; absent until all were compared.",
+           lambda facts: facts.report["anti_entropy"]["all_compared_within_s"]),
     Series(
         "quorate_trees_being_built", "gauge", "Hash trees that are still being built.",
         _trees_being_built,
     ),
-    Series(
-        "quorate_damaged_records", "gauge", "Records with a wrong checksum that are not restored yet.",
-        _one(lambda facts: facts.report["trees"]["damaged_records"]),
-    ),
-    Series("quorate_store_damaged", "gauge", "1 from when a damaged file is found until the store has healed.",
-           _one(lambda facts: int(bool(facts.report.get("store_damage"))))),
-    Series("quorate_store_rebuilt_seconds", "gauge",
+    _gauge("quorate_damaged_records", "Records with a wrong checksum that are not restored yet.",
+           lambda facts: facts.report["trees"]["damaged_records"]),
+    _gauge("quorate_store_damaged", "1 from when a damaged file is found until the store has healed.",
+           lambda facts: int(bool(facts.report.get("store_damage")))),
+    _gauge("quorate_store_rebuilt_seconds",
            "When this process last rebuilt a damaged store, in seconds since 1970; absent if it never has.",
-           _one(lambda facts: facts.store_rebuilt_s)),
+           lambda facts: facts.store_rebuilt_s),
     _counted("quorate_collected_records_total", "records_collected", "Tombstones and expired records removed."),
     Series(
         "quorate_removal_backlog_records", "gauge",
         "Tombstones and expired records that should have been removed by now. A key counts on its first replica only.",
         _one(lambda facts: facts.report.get("sweep", {}).get("backlog", 0)),
     ),
-    Series(
-        "quorate_removal_waiting_records", "gauge",
-        "Tombstones and expired records that all members have confirmed once. They are removed three minutes later.",
-        _one(lambda facts: facts.report.get("sweep", {}).get("records_waiting", 0)),
-    ),
+    _gauge("quorate_removal_waiting_records",
+           "Tombstones and expired records that all members have confirmed once. They are removed three minutes later.",
+           lambda facts: facts.report.get("sweep", {}).get("records_waiting", 0)),
     _counted("quorate_collections_without_proof_total", "collections_without_proof",
              "Batches of tombstones that could not be removed because a member did not confirm."),
     _counted("quorate_missed_collections_total", "collections_missed_here",
              "Partitions in which this store was older than its peers and had to be compared.",
              "Above 0: the node's disk was restored from a snapshot or a copy."),
     # Metrics of the ring and its members.
-    Series("quorate_ring_version", "gauge", "Version of the ring that this node uses.",
-           _one(lambda facts: facts.report["ring_version"])),
-    Series("quorate_feature_level", "gauge", "Feature level of the cluster, as this node knows it.",
-           _one(lambda facts: facts.report["feature_level"])),
-    Series("quorate_partitions_owned", "gauge", "Partitions whose first replica is on this node.",
-           _one(lambda facts: facts.partitions_owned)),
-    Series("quorate_members", "gauge", "Members of the cluster.", _one(lambda facts: facts.members)),
+    _reported("quorate_ring_version", "ring_version", "Version of the ring that this node uses."),
+    _reported("quorate_feature_level", "feature_level", "Feature level of the cluster, as this node knows it."),
+    _gauge("quorate_partitions_owned", "Partitions whose first replica is on this node.",
+           lambda facts: facts.partitions_owned),
+    _gauge("quorate_members", "Members of the cluster.", lambda facts: facts.members),
     Series("quorate_peer_up", "gauge", "1 if the peer is up, as seen by this node.", _peers, ("peer",)),
     Series("quorate_peer_latency_seconds", "gauge", "Smoothed response time of the peer.",
            lambda facts: [((name,), peer["latency_ms"] / 1000) for name, peer in facts.report["peers"].items()],
            ("peer",)),
-    Series("quorate_partitions_being_filled", "gauge", "Partitions whose copy on this node is incomplete.",
-           _one(lambda facts: facts.report["partitions_being_filled"])),
+    _reported("quorate_partitions_being_filled", "partitions_being_filled",
+              "Partitions whose copy on this node is incomplete."),
     Series("quorate_transfer_partitions_left", "gauge", "Partitions still to be received for the current change.",
            _transfer("partitions_left")),
     Series("quorate_transfer_received_bytes", "gauge", "Data received for the current change.",
@@ -284,38 +284,33 @@ SERIES: tuple[Series, ...] = (
     _counted("quorate_requests_denied_total", "requests_denied", "Requests for which the user has no right."),
     _counted("quorate_operator_actions_total", "operator_actions", "Actions of operators, as in the audit log."),
     # Metrics of the disk and the process.
-    Series("quorate_storage_bytes", "gauge", "Approximate size of the records on disk.",
-           _one(lambda facts: facts.report["data_bytes"])),
-    Series("quorate_disk_used_bytes", "gauge", "Size of the store's tables and logs, including garbage.",
-           _one(lambda facts: facts.disk_bytes), (),
+    _reported("quorate_storage_bytes", "data_bytes", "Approximate size of the records on disk."),
+    _gauge("quorate_disk_used_bytes", "Size of the store's tables and logs, including garbage.",
+           lambda facts: facts.disk_bytes,
            "Far above `quorate_storage_bytes` for hours: run `quorate compact`."),
     Series("quorate_compactions_total", "counter", "Compactions of the whole store, automatic or requested.",
            _one(lambda facts: facts.compactions)),
-    Series("quorate_disk_free_fraction", "gauge", "Free share of the file system.",
-           _one(lambda facts: facts.report["disk_free_fraction"])),
-    Series("quorate_last_backup_seconds", "gauge",
+    _reported("quorate_disk_free_fraction", "disk_free_fraction", "Free share of the file system."),
+    _gauge("quorate_last_backup_seconds",
            "When the last good backup began, in seconds since 1970; absent before the first. Survives restarts.",
-           _one(lambda facts: facts.report.get("last_backup_s"))),
+           lambda facts: facts.report.get("last_backup_s")),
     Series("quorate_connections", "gauge", "Connected clients, by interface.",
            lambda facts: [((interface,), count) for interface, count in facts.connections.items()], ("interface",)),
-    Series("quorate_connections_unencrypted", "gauge", "Connected clients without TLS.",
-           _one(lambda facts: facts.unencrypted), (),
+    _gauge("quorate_connections_unencrypted", "Connected clients without TLS.", lambda facts: facts.unencrypted,
            "With `tls_optional`: 0 on all nodes means that all clients were switched to TLS."),
-    Series("quorate_certificate_expires_seconds", "gauge",
+    _gauge("quorate_certificate_expires_seconds",
            "When the certificate for clients expires, in seconds since 1970; absent without TLS.",
-           _one(lambda facts: facts.certificate_expires_s)),
-    Series("quorate_peer_certificate_expires_seconds", "gauge",
+           lambda facts: facts.certificate_expires_s),
+    _gauge("quorate_peer_certificate_expires_seconds",
            "When `peer_certificate` expires, in seconds since 1970; absent if it is not set.",
-           _one(lambda facts: facts.peer_certificate_expires_s)),
-    Series("quorate_peer_connections", "gauge", "Members that this node is connected to.",
-           _one(lambda facts: len(facts.report["connected_to"]))),
+           lambda facts: facts.peer_certificate_expires_s),
+    _gauge("quorate_peer_connections", "Members that this node is connected to.",
+           lambda facts: len(facts.report["connected_to"])),
     Series("quorate_loop_lag_seconds", "histogram", "Delay of the event loop, measured ten times a second.",
            lambda facts: [((), facts.loop_lag)]),
     _counted("quorate_stalls_total", "own_stalls", "Times that this process was suspended for long enough to notice."),
-    Series("quorate_time_seconds", "gauge", "The clock of the machine, in seconds since 1970.",
-           _one(lambda _: time.time())),
-    Series("quorate_uptime_seconds", "gauge", "Time since this process started.",
-           _one(lambda facts: facts.report["uptime_s"])),
+    _gauge("quorate_time_seconds", "The clock of the machine, in seconds since 1970.", lambda _: time.time()),
+    _reported("quorate_uptime_seconds", "uptime_s", "Time since this process started."),
     # These metrics keep the names that the first release exported.
     _counted("quorate_writes_stood_in_total", "writes_to_fallbacks",
              "Earlier name of `quorate_writes_to_fallbacks_total`."),

@@ -66,7 +66,7 @@ class LogSyncer:
         """Fail all later sync requests with `error`, because a write has failed. Call it on the event loop."""
         if self._failure is None:
             self._failure = error
-            self._requests.put(self._nobody)
+            self._requests.put(lambda _: None)  # This only wakes up the thread.
             self._unanswered += 1
 
     def stop(self) -> bool:
@@ -116,7 +116,3 @@ class LogSyncer:
         self._unanswered -= len(group)
         for done in group:
             done(failure)
-
-    @staticmethod
-    def _nobody(_failure: StorageError | None) -> None:
-        """Do nothing. `fail` queues this callback only to wake up the sync thread."""

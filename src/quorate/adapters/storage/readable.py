@@ -36,15 +36,6 @@ def readable_pairs(
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the readable pairs with start ≤ key < end in key order. Raises `StorageError` for failures other than
     damage."""
-    last = None
-    for pair in snapshot.pairs_from(space, start):
-        if pair[0] >= end:
-            return
-        last = pair
-        yield pair
-    # The fast iterator also ends silently after a failed read, so confirm the end with a checked scan.
-    if last is not None:
-        start = last[0] + b"\0"
     while start < end:
         key = None
         try:

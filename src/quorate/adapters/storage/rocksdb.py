@@ -17,6 +17,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal, NoReturn
 from weakref import WeakSet
@@ -26,13 +27,11 @@ from rocksdict import ColumnFamily, Rdict, WriteBatch
 
 from quorate._platform import flush_drive
 from quorate.adapters.storage.atomic_files import sync_directory
-from quorate.adapters.storage.background_threads import lower_background_priority
 from quorate.adapters.storage.directory_check import Presence
 from quorate.adapters.storage.failures import is_damage, open_error, read_error, sync_error, write_error
 from quorate.adapters.storage.high_water_mark import HighWaterMark, HighWaterMarkFile, read_high_water_mark
 from quorate.adapters.storage.log_sync import Deliver, LogSyncer
 from quorate.adapters.storage.rocksdb_copy import copy_running_database
-from quorate.adapters.storage.rocksdb_flush import flush_busy, flush_idle
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_of, open_database
 from quorate.adapters.storage.rocksdb_options import (
     BLOCK_CACHE_BYTES_DEFAULT,
@@ -40,10 +39,11 @@ from quorate.adapters.storage.rocksdb_options import (
     PINNED_BUFFERS_MAX,
     STALLS_AT,
     WRITE_BUFFER_BYTES_DEFAULT,
+    lower_background_priority,
     purging,
 )
 from quorate.adapters.storage.rocksdb_scan import RocksDbPin, RocksDbScan
-from quorate.adapters.storage.rocksdb_space import RocksDbSpace, compact_range
+from quorate.adapters.storage.rocksdb_space import RocksDbSpace, compact_range, flush_busy, flush_idle
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
@@ -299,10 +299,8 @@ class RocksDbEngine:
         self._failure = self._failure or failure
         self._commit = _failed_commit(self._failure)
         self._marker = replace(self._marker, state="failed", suspect=True)
-        try:
+        with suppress(OSError):  # The marker still says "open", so the next start at least assumes an unclean shutdown.
             write_marker(self._path, self._marker)
-        except OSError:
-            return  # The marker still says "open", so the next start will at least assume an unclean shutdown.
 
     def _flush_all(self) -> StorageError | None:
         """Write the log and memtables to the disk, so that the next start has nothing to replay. Return any error."""
@@ -327,11 +325,8 @@ class RocksDbEngine:
         self._getters = [_closed_getter(self._path)] * len(Space)
         self._handles.clear()  # Clear the list in place, because the traceback of a failed write may still refer to it.
         for handle in (*self._families, self._database):
-            try:
+            with suppress(Exception):  # The handle is closed anyway, and `_flush_all` has reported the failed flush.
                 handle.close()
-            except Exception:
-                # The handle is closed despite the error, and `_flush_all` has already reported the failed flush.
-                continue
         self._families.clear()
 
     def _read_failed(self, error: Exception) -> StorageError:

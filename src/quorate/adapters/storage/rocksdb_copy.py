@@ -17,20 +17,14 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Final
 
-from rocksdict import Cache, Rdict
+from rocksdict import Rdict
 
 from quorate.adapters.storage.rocksdb_open import manifest_of
-from quorate.adapters.storage.rocksdb_options import (
-    FAMILY_NAMES,
-    STRICT_RECOVERY,
-    database_options,
-    family_options,
-    purging,
-)
+from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, options_for, purging
 from quorate.adapters.storage.snapshot import SETTINGS_NAME, Snapshot
 from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
@@ -109,9 +103,7 @@ def _forget_cluster(copy: Path) -> list[str]:
 
     Keys that begin with the byte 255 stay: they are the deduplication entries, which a restore needs.
     """
-    cache = Cache(_CACHE_BYTES)
-    options = database_options(cache, _CACHE_BYTES, STRICT_RECOVERY)
-    families = {name: family_options(cache, _CACHE_BYTES) for name in FAMILY_NAMES.values()}
+    options, families = options_for(_CACHE_BYTES, _CACHE_BYTES, STRICT_RECOVERY)
     for one in (options, *families.values()):
         one.set_disable_auto_compactions(True)
     before = {file.name for file in copy.iterdir()}
@@ -132,9 +124,8 @@ def _forget_cluster(copy: Path) -> list[str]:
 def main() -> None:
     """Open the copy that the first argument names, and print the names of its tables."""
     copy = Path(sys.argv[1])
-    snapshot = Snapshot(copy)
-    tables = snapshot.tables()
-    snapshot.close()
+    with closing(Snapshot(copy)) as snapshot:
+        tables = snapshot.tables()
     if all((copy / name).exists() for name in tables):
         tables = _forget_cluster(copy)
     sys.stdout.write(json.dumps(tables))

@@ -14,18 +14,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from rocksdict import Cache, DBRecoveryMode, Options, Rdict
+from rocksdict import DBRecoveryMode, Options, Rdict
 
 from quorate.adapters.storage.failures import is_corruption, is_lock, open_error
 from quorate.adapters.storage.high_water_mark import HighWaterMark, manifest_number
 from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm, whole_bytes
-from quorate.adapters.storage.rocksdb_options import (
-    FAMILY_NAMES,
-    SALVAGING_RECOVERY,
-    STRICT_RECOVERY,
-    database_options,
-    family_options,
-)
+from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, SALVAGING_RECOVERY, STRICT_RECOVERY, options_for
 from quorate.base.errors import DamagedStore, NewerFormat
 
 DATABASE_NAME: Final = "rocksdb"
@@ -54,9 +48,7 @@ def open_database(
         raise open_error(path, error) from error
 
     def attempt(mode: DBRecoveryMode) -> Rdict:
-        cache = Cache(block_cache_bytes)
-        families = {name: family_options(cache, write_buffer_bytes) for name in FAMILY_NAMES.values()}
-        return Rdict(str(directory), database_options(cache, write_buffer_bytes, mode), families)
+        return Rdict(str(directory), *options_for(block_cache_bytes, write_buffer_bytes, mode))
 
     torn = ""
     try:

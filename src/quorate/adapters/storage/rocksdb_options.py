@@ -36,6 +36,7 @@ from rocksdict import (
     Options,
 )
 
+from quorate._platform import lower_priority_of_threads
 from quorate.base.limits import KIB, MIB
 from quorate.base.ports import Space
 
@@ -81,6 +82,18 @@ SALVAGING_RECOVERY: Final = DBRecoveryMode.point_in_time()
 
 SKIPPING_RECOVERY: Final = DBRecoveryMode.skip_any_corrupted_record()
 """Recovery mode that replays all intact records of the log. The store must then be marked as having lost writes."""
+NICENESS: Final = 10
+"""Gives a background thread a tenth of the event loop's share of a busy core. With the lowest priority, compactions
+would fall behind under constant load, until RocksDB stops all writes."""
+
+
+def options_for(
+    cache_bytes: int, write_buffer_bytes: int, recovery_mode: DBRecoveryMode
+) -> tuple[Options, dict[str, Options]]:
+    """Return the options of a database, and those of its column families by name. All share one block cache."""
+    cache = Cache(cache_bytes)
+    families = {name: family_options(cache, write_buffer_bytes) for name in FAMILY_NAMES.values()}
+    return database_options(cache, write_buffer_bytes, recovery_mode), families
 
 
 def database_options(cache: Cache, write_buffer_bytes: int, recovery_mode: DBRecoveryMode) -> Options:
@@ -149,3 +162,11 @@ def _table_options(cache: Cache) -> BlockBasedOptions:
     table.set_format_version(5)
     table.set_checksum_type(ChecksumType.xxh3())
     return table
+
+
+def lower_background_priority() -> int:
+    """Lower the priority of RocksDB's threads where the system allows it, and return their number. Safe to repeat.
+
+    All replicas of a key fill their memtables at the same time, so nodes that share a machine would all flush together.
+    """
+    return lower_priority_of_threads("rocksdb", NICENESS)

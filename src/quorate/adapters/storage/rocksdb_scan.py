@@ -7,6 +7,7 @@ or when its engine closes. `rocksdict`'s own faster iterator is not used, becaus
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 from rocksdict import Rdict, RdictIter, ReadOptions
@@ -19,7 +20,7 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
     """Iterates over the pairs with start ≤ key < end. Raises `StorageError` if a read fails or the engine was
     closed."""
 
-    __slots__ = ("__weakref__", "_closed_early", "_end", "_iterator", "_on_error", "_path", "_reverse", "_start")
+    __slots__ = ("__weakref__", "_closed_early", "_end", "_failed", "_iterator", "_path", "_reverse", "_start")
 
     def __init__(
         self,
@@ -28,9 +29,9 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         start: bytes,
         end: bytes,
         reverse: bool = False,
-        on_error: Callable[[Exception], object] = lambda error: None,
+        failed: Callable[[Exception], StorageError] | None = None,
     ) -> None:
-        self._on_error = on_error
+        self._failed = failed or partial(read_error, path)
         options = ReadOptions()
         options.set_iterate_upper_bound(end)
         # Keep these bytes alive: RocksDB holds a pointer to them, and the binding holds no reference.
@@ -66,8 +67,7 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         try:
             iterator.status()
         except Exception as error:
-            self._on_error(error)
-            failure = read_error(self._path, error)
+            failure = self._failed(error)
         del iterator  # Drop the iterator, or the traceback would keep the database open.
         if failure is not None:
             raise failure

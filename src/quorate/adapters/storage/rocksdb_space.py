@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
@@ -15,7 +16,6 @@ from typing import Final
 from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 
 from quorate.adapters.storage.failures import write_error
-from quorate.adapters.storage.rocksdb_flush import flush_busy
 from quorate.adapters.storage.rocksdb_options import MERGE_BYTES_MAX, TABLE_FILE_BYTES
 from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
@@ -29,6 +29,11 @@ _ERRORS: Final = "rocksdb.background-errors"
 
 Slice = tuple[int, bytes | None, bytes | None]
 """A range to compact: column family, first key and last key. None means that the range is open at that end."""
+IDLE_FLUSH_TIMEOUT_S: Final = 600.0
+_INTERVAL_S: Final = 0.005
+_QUIET_S: Final = 0.1
+"""If no flush has run for this long, a flush request has been either completed or dropped."""
+_REQUESTS_MAX: Final = 3
 
 
 class RocksDbSpace:
@@ -133,3 +138,34 @@ def _size_bytes(path: Path) -> int:
         return path.stat().st_size
     except FileNotFoundError:
         return 0
+
+
+def flush_busy(family: Rdict, timeout_s: float) -> None:
+    """Flush a column family that is still being written, for at most `timeout_s`. Raises the binding's errors.
+
+    If flushes are behind, RocksDB can drop a request and then wait for it for ever, so requests are made without
+    waiting. Each seals a memtable, and too many of those block writes. So one is repeated only if it seems dropped.
+    """
+    deadline = time.monotonic() + timeout_s
+    for _ in range(_REQUESTS_MAX):
+        family.flush(False)
+        running_s = time.monotonic()
+        while time.monotonic() < running_s + _QUIET_S:
+            if not family.property_int_value("rocksdb.num-immutable-mem-table") or time.monotonic() > deadline:
+                return
+            time.sleep(_INTERVAL_S)
+            if family.property_int_value("rocksdb.num-running-flushes"):
+                running_s = time.monotonic()
+
+
+def flush_idle(family: Rdict) -> None:
+    """Flush all of a family that is no longer written. Raises the binding's errors, and `TimeoutError`."""
+    deadline = time.monotonic() + IDLE_FLUSH_TIMEOUT_S
+    family.flush(False)
+    while family.property_int_value("rocksdb.num-immutable-mem-table"):
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"the flush did not end within {IDLE_FLUSH_TIMEOUT_S:.0f} s")
+        time.sleep(_INTERVAL_S)
+        family.flush(False)
+    # The memtables are empty by now, so this call only raises the error of the last flush, if there was one.
+    family.flush()

@@ -18,21 +18,25 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
 import msgspec
-from rocksdict import Cache, Rdict, WriteBatch
+from rocksdict import Rdict, WriteBatch
 
 from quorate.adapters.storage.atomic_files import replace_file, sync_directory
 from quorate.adapters.storage.failures import damaged_store, explain
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
-from quorate.adapters.storage.rocksdb_flush import flush_idle
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_is_cut, manifest_of
-from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, database_options, family_options
+from quorate.adapters.storage.rocksdb_options import (
+    FAMILY_NAMES,
+    STRICT_RECOVERY,
+    options_for,
+)
+from quorate.adapters.storage.rocksdb_space import flush_idle
 from quorate.adapters.storage.shutdown_marker import MARKER_NAME, Marker, read_marker, write_marker
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.base.errors import DamagedBlock, StorageError
@@ -165,13 +169,9 @@ def _check_room(store: Path) -> None:
 
 
 def _copy(snapshot: Snapshot, new: Path, on_gap: Callable[[Gap], None]) -> int:
-    cache = Cache(_BATCH_BYTES)
-    families = {name: family_options(cache, _MEMORY_BYTES) for name in FAMILY_NAMES.values()}
-    count = 0
     try:
-        with closing(Rdict(str(new), database_options(cache, _MEMORY_BYTES, STRICT_RECOVERY), families)) as database:
-            for space, name in FAMILY_NAMES.items():
-                count += _copy_space(snapshot, space, database, name, on_gap)
+        with closing(Rdict(str(new), *options_for(_BATCH_BYTES, _MEMORY_BYTES, STRICT_RECOVERY))) as database:
+            count = sum(_store(database, space, readable_pairs(snapshot, space, b"", END, on_gap)) for space in Space)
     except StorageError:
         raise
     except Exception as error:
@@ -180,9 +180,10 @@ def _copy(snapshot: Snapshot, new: Path, on_gap: Callable[[Gap], None]) -> int:
     return count
 
 
-def _copy_space(snapshot: Snapshot, space: Space, database: Rdict, name: str, on_gap: Callable[[Gap], None]) -> int:
+def _store(database: Rdict, space: Space, pairs: Iterator[tuple[bytes, bytes]]) -> int:
+    name = FAMILY_NAMES[space]
     handle, batch, size, count = database.get_column_family_handle(name), WriteBatch(raw_mode=True), 0, 0
-    for key, value in readable_pairs(snapshot, space, b"", END, on_gap):
+    for key, value in pairs:
         batch.put(key, value, handle)
         count, size = count + 1, size + len(key) + len(value)
         if size >= _BATCH_BYTES:

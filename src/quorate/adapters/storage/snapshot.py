@@ -14,7 +14,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from rocksdict import AccessType, Cache, Options, Rdict, ReadOptions
+from rocksdict import AccessType, Options, Rdict
 
 from quorate.adapters.storage.failures import read_error
 from quorate.adapters.storage.high_water_mark import manifest_number
@@ -25,8 +25,7 @@ from quorate.adapters.storage.rocksdb_options import (
     SALVAGING_RECOVERY,
     SKIPPING_RECOVERY,
     STRICT_RECOVERY,
-    database_options,
-    family_options,
+    options_for,
 )
 from quorate.adapters.storage.rocksdb_scan import RocksDbScan
 from quorate.base.errors import DamagedBlock
@@ -61,12 +60,10 @@ class Snapshot:
             self._links = tempfile.TemporaryDirectory(prefix="quorate-")
         except FileNotFoundError:  # In a container, the data volume may be the only place for temporary files.
             self._links = tempfile.TemporaryDirectory(prefix="quorate-", dir=directory.parent)
-        cache = Cache(_CACHE_BYTES)
         of_torn_log = SKIPPING_RECOVERY if damaged or without_manifest else SALVAGING_RECOVERY
-        options = database_options(cache, _CACHE_BYTES, of_torn_log if of_node else STRICT_RECOVERY)
+        options, families = options_for(_CACHE_BYTES, _CACHE_BYTES, of_torn_log if of_node else STRICT_RECOVERY)
         options.set_max_open_files(_OPEN_FILES_MAX)
         options.set_paranoid_checks(not damaged)
-        families = {name: family_options(cache, _CACHE_BYTES) for name in FAMILY_NAMES.values()}
         try:
             _link(directory, Path(self._links.name))
             if without_manifest:
@@ -83,12 +80,6 @@ class Snapshot:
     def scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs with start ≤ key < end, in key order. Raises `StorageError`."""
         return RocksDbScan(self._families[space], self._directory, start, end)
-
-    def pairs_from(self, space: Space, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the pairs from `start` on. It is faster than `scan`, but ends silently if a read fails."""
-        options = ReadOptions()
-        options.fill_cache(False)  # type: ignore[call-arg]
-        return self._families[space].items(from_key=start, read_opt=options)  # type: ignore[return-value]
 
     def get(self, space: Space, key: bytes) -> bytes | None:
         """Return the value of `key`, or None if there is none. Raises `StorageError`."""
@@ -160,8 +151,7 @@ def _make_manifest(links: Path) -> list[str]:
     intact."""
     for file in [*links.glob("MANIFEST-*"), *links.glob("CURRENT")]:
         file.unlink()
-    cache = Cache(_CACHE_BYTES)
-    options = database_options(cache, _CACHE_BYTES, SALVAGING_RECOVERY)
+    options, _ = options_for(_CACHE_BYTES, _CACHE_BYTES, SALVAGING_RECOVERY)
     options.set_disable_auto_compactions(True)
     Rdict.repair(str(links), options)
     # The repair has dropped column families without tables, and a read-only database cannot create them again.

@@ -84,11 +84,23 @@ async def answering(
     answers: dict[asyncio.Task[None], None] = {}
     candidacy = replace(candidacy, key="")
 
+    async def converse(link: _Link) -> None:
+        identity = Identity("", CANDIDATE, candidacy.id, candidacy.name, wall_ms=int(time.time() * 1000))
+        handshake = Handshake(Role.ACCEPTOR, identity, Credentials((secret,)), {}, rng.token_bytes(NONCE_BYTES))
+        handshake.start(tls.channel)
+        while not handshake.done:
+            link.write(handshake.receive(await link.frame()) or b"")
+        link.grow()
+        for message in _CODEC.decode(await link.frame()):
+            if isinstance(message, Candidacy):
+                on_asked(message)
+                link.write(encode_messages([candidacy]))
+
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         link = _Link(reader, writer)
         try:
             async with asyncio.timeout(CANDIDACY_TIMEOUT_MS / 1000):
-                await _answer(link, candidacy, secret, rng, on_asked, tls.channel)
+                await converse(link)
         except HandshakeRefused as refusal:
             if refusal.answer is not None:
                 link.write(refusal.answer)
@@ -114,26 +126,6 @@ async def answering(
         for task in answers:
             task.cancel()
         await asyncio.gather(*answers, return_exceptions=True)
-
-
-async def _answer(
-    link: _Link,
-    candidacy: Candidacy,
-    secret: bytes,
-    rng: Rng,
-    on_asked: Callable[[Candidacy], None],
-    channel: bytes,
-) -> None:
-    identity = Identity("", CANDIDATE, candidacy.id, candidacy.name, wall_ms=int(time.time() * 1000))
-    handshake = Handshake(Role.ACCEPTOR, identity, Credentials((secret,)), {}, rng.token_bytes(NONCE_BYTES))
-    handshake.start(channel)
-    while not handshake.done:
-        link.write(handshake.receive(await link.frame()) or b"")
-    link.grow()
-    for message in _CODEC.decode(await link.frame()):
-        if isinstance(message, Candidacy):
-            on_asked(message)
-            link.write(encode_messages([candidacy]))
 
 
 class Hello(NamedTuple):

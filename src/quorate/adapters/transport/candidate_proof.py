@@ -1,15 +1,28 @@
-"""Lets a candidate prove that it owns its id, with a signature that is valid on one connection only.
+"""How a member checks a candidate: that it owns its id, and that it connects from the right address.
 
 The id is derived from a public key, and the candidate signs the TLS channel (`tls.channel_of`). So a third party that
 knows the cluster secret cannot relay the proof, pose as the candidate, and receive the membership key.
+
+A candidate that asks for the identity of a member with a lost disk must connect from that member's address. Nothing
+else distinguishes it from another process that knows the cluster secret and the name of a member that is down. Anyone
+who can take over that address passes, so peer ports belong on a trusted network.
 """
 
 from __future__ import annotations
 
+import asyncio
+import ipaddress
+import socket
 from typing import Final
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from msgspec.structs import replace
+
+from quorate.base.plain_text import shell_word
+from quorate.net.address import split_address
+from quorate.node.membership.messages import CandidacyReply
+from quorate.node.membership.metadata import of_value, without_secrets
 
 _PURPOSE: Final = b"quorate candidate "
 _PUBLIC_DIGITS: Final = 64
@@ -35,3 +48,33 @@ def proven_key(proof: str, channel: bytes) -> str:
     except (ValueError, InvalidSignature):
         return ""
     return public
+
+
+async def checked(reply: CandidacyReply, remote: str) -> CandidacyReply:
+    """Return `reply`, which grants a member's identity, if the candidate's address `remote` belongs to that member.
+
+    Otherwise return a reply that withholds the identity and tells the operator what to do.
+    """
+    member = next(member for member in of_value(reply.ring).ring.members if member.id == reply.returns_as)
+    host, port = split_address(member.peer_address)
+    asking = split_address(remote)[0]
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except OSError:
+        found = []
+    if any(_is_same(asking, str(address[0])) for *_, address in found):
+        return reply
+    text = (
+        f"{member.name} is a member at {member.peer_address}, and this node connects from {asking}. Start it there, or"
+        " start it with --cluster FILE, a copy of a running member's cluster.json. To use another machine instead,"
+        " start a new node there with another --name, and run"
+        f" `quorate replace {shell_word(member.name)} --by NAME --stopped`"
+    )
+    return replace(reply, ring=without_secrets(reply.ring), returns_as="", waits_for=text)
+
+
+def _is_same(asking: str, address: str) -> bool:
+    """True if the addresses are equal, or are both loopback: a host's name may resolve to another one than it connects
+    from."""
+    one, other = ipaddress.ip_address(asking.partition("%")[0]), ipaddress.ip_address(address.partition("%")[0])
+    return one == other or (one.is_loopback and other.is_loopback)

@@ -28,8 +28,7 @@ from typing import Final, Protocol, cast
 from msgspec.structs import replace
 
 from quorate._platform import set_socket_option
-from quorate.adapters.transport.address_check import checked
-from quorate.adapters.transport.candidate_proof import proven_key
+from quorate.adapters.transport.candidate_proof import checked, proven_key
 from quorate.adapters.transport.peer_history import PeerCounters
 from quorate.adapters.transport.tls import channel_of
 from quorate.base.errors import PeerError

@@ -9,7 +9,7 @@ All other peers are refused, and former members are told that they were removed.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from quorate.base.limits import MEMBERS_MAX
 from quorate.base.members import Departed, Member
@@ -102,3 +102,30 @@ class Roster:
 def _departed(gone: Departed) -> Member:
     """Return a placeholder for a former member of which only the number and the id are known."""
     return Member(gone.number, gone.id, f"member {gone.number}", "", "", 1, "", "", "")
+
+
+class MeetingPlaces:
+    """Finds members after all of them have moved to new `addresses`, which the operator lists without names.
+
+    Every second attempt to reach a member tries one of them. If a different member answers, its address is remembered
+    for the next attempt to reach that one. An unauthenticated hello is good enough, as the next handshake verifies it.
+    """
+
+    def __init__(self, addresses: Sequence[str]) -> None:
+        self.addresses = addresses
+        self._seen: dict[int, str] = {}
+
+    def saw(self, number: int, address: str) -> None:
+        self._seen[number] = address
+
+    def next(self, number: int, failures: int, taken: Collection[str]) -> str:
+        """Return the address at which to try member `number` after this many `failures`, or "" for its address in the
+        ring.
+
+        `taken` are the addresses at which other members are connected.
+        """
+        seen = self._seen.pop(number, "")
+        if seen or not failures % 2:
+            return seen
+        places = [address for address in self.addresses if address not in taken]
+        return places[(number + failures // 2) % len(places)] if places else ""

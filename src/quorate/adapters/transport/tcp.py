@@ -29,9 +29,8 @@ from msgspec.structs import replace
 from quorate.adapters.transport.connection import PeerConnection
 from quorate.adapters.transport.dialer import Dialer
 from quorate.adapters.transport.listener import TlsListener, bind_failure
-from quorate.adapters.transport.moved_members import MeetingPlaces
 from quorate.adapters.transport.peer_history import OnceLog, PeerCounters
-from quorate.adapters.transport.roster import Roster
+from quorate.adapters.transport.roster import MeetingPlaces, Roster
 from quorate.adapters.transport.tls import PeerTls, connect
 from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.limits import (

@@ -20,7 +20,7 @@ from quorate.cli.import_export.dynamodb_export import FILES, SUMMARY
 from quorate.cli.output.tables import progress_bar, size_text
 from quorate.server.backups.object_store import SCHEME, ObjectStore
 from quorate.server.backups.parts import pieces
-from quorate.server.directory.json_files import reason
+from quorate.server.directory.json_files import failing_as
 
 
 class PathOrS3(LocalPath):
@@ -40,10 +40,8 @@ class PathOrS3(LocalPath):
 @contextmanager
 def temporary_folder() -> Iterator[Path]:
     """Yield a private folder in TMPDIR, and remove it afterwards. Raises `CallerError` if there is no such place."""
-    try:
+    with failing_as(CallerError, "cannot create a temporary folder", "Set TMPDIR"):
         folder = tempfile.TemporaryDirectory(prefix="quorate-")
-    except OSError as error:
-        raise CallerError(f"cannot create a temporary folder: {reason(error)}. Set TMPDIR") from None
     with folder as name:
         yield Path(name)
 
@@ -89,12 +87,12 @@ def downloaded(store: ObjectStore) -> Iterator[Path]:
     sizes = _objects(store)
     with temporary_folder() as folder:
         path = folder / (PurePosixPath(store.prefix).name or "export")
-        with transfer_bar(sum(sizes.values()), "downloaded") as on_bytes:
-            try:
-                for name in sizes:
-                    store.download(name, path / name, on_bytes)
-            except OSError as error:
-                raise CallerError(f"cannot download {store} to {folder.parent} (TMPDIR): {reason(error)}") from None
+        with (
+            transfer_bar(sum(sizes.values()), "downloaded") as on_bytes,
+            failing_as(CallerError, f"cannot download {store} to {folder.parent} (TMPDIR)"),
+        ):
+            for name in sizes:
+                store.download(name, path / name, on_bytes)
         yield path
 
 

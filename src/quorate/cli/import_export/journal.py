@@ -10,8 +10,7 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -20,7 +19,7 @@ import msgspec
 from quorate._platform import sync_file
 from quorate.base.errors import CallerError, StartupError
 from quorate.cli.import_export.rows import Rejected
-from quorate.server.directory.json_files import Kind, read_as, reason, write_document
+from quorate.server.directory.json_files import Kind, failing_as, read_as, write_document
 
 _FINGERPRINT_BYTES = 64 * 1024
 RESTART = "start over with --restart"
@@ -104,10 +103,8 @@ class Journal:
         """Append `rows` to the report of rejected rows. Raises `CallerError` if it cannot be written."""
         lines = [{"line": row.line, "reason": row.reason, "row": row.excerpt} for row in rows]
         data = b"".join(msgspec.json.encode(line) + b"\n" for line in lines)
-        try:
+        with failing_as(CallerError, f"cannot report rejected rows in {self.rejects_path}"):
             self.progress.rejects_bytes = append_durably(self.rejects_path, data)
-        except OSError as error:
-            raise CallerError(f"cannot report rejected rows in {self.rejects_path}: {reason(error)}") from None
         self.progress.rejected += len(rows)
 
     def save(self) -> None:
@@ -129,15 +126,8 @@ def read_journal(path: Path, kind: type[Kind]) -> Kind | None:
         raise CallerError(str(error)) from None
 
 
-@contextmanager
-def writing_journal(path: Path) -> Iterator[None]:
-    """Turn an `OSError` into a `CallerError` that names the next step."""
-    try:
-        yield
-    except OSError as error:
-        raise CallerError(
-            f"cannot write the import journal {path}: {reason(error)}. Choose another file with --journal"
-        ) from None
+def writing_journal(path: Path) -> AbstractContextManager[None]:
+    return failing_as(CallerError, f"cannot write the import journal {path}", "Choose another file with --journal")
 
 
 def append_durably(path: Path, data: bytes) -> int:

@@ -31,7 +31,7 @@ def doctor_command(config: Path | None, as_json: bool, **flags: Any) -> int:
 
     Exits with 1 if there is a problem, and with 0 if there are only warnings.
     """
-    from quorate.server.checks.doctor import examine  # noqa: PLC0415 - `--help` loads no engine
+    from quorate.server.doctor import examine  # noqa: PLC0415 - `--help` loads no engine
 
     found = []
     for finding in examine(configuration_of(config, flags)):

@@ -11,7 +11,6 @@ the only one that all nodes share. This gives the secret no power that it did no
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -19,7 +18,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
 from quorate.compat.levels import FORMAT_1_LEVEL
-from quorate.compat.rings import migrated_ring
+from quorate.compat.rings import migrated_ring, with_rings
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.ring import Ring
 from quorate.node.membership.metadata import of_value
@@ -73,13 +72,6 @@ def founding_ring(ring: Ring, secret: bytes) -> RingValue:
 def converted_ledger(state: LedgerState, secret: bytes) -> LedgerState:
     """`state` in format 2. Its vote is kept, because that ring may have been decided. Raises `PeerError`."""
     return with_rings(state, lambda value: converted_ring(value, secret))
-
-
-def with_rings(state: LedgerState, change: Callable[[RingValue], RingValue]) -> LedgerState:
-    accepted = state.accepted
-    if accepted is not None:
-        accepted = replace(accepted, value=change(accepted.value))
-    return replace(state, ring=change(state.ring), accepted=accepted)
 
 
 def has_derived_key(value: RingValue, secret: bytes) -> bool:

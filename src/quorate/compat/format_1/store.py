@@ -18,8 +18,8 @@ from quorate.base.keyspace import is_storage_key, split_storage_key
 from quorate.base.limits import MIB
 from quorate.base.ports import Engine, Space, WriteOperation
 from quorate.compat.format_1.records import converted_hint, converted_key, converted_record
-from quorate.compat.format_1.ring import converted_ledger, is_format_1, with_rings
-from quorate.compat.rings import migrated_ledger
+from quorate.compat.format_1.ring import converted_ledger, is_format_1
+from quorate.compat.rings import migrated_ledger, with_rings
 from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
 from quorate.dynamo.ring.schemes import scheme_of
 from quorate.dynamo.versions.record import decode_record, encode_record
@@ -177,23 +177,18 @@ class _Data:
         batch = [removal]
         for replica in self._placements.of(partition, scheme_of(n, n)).write_replicas:
             if replica == self._number:
-                merged = _merged(body, self._record_at(key))
+                stored = self._engine.get(Space.DATA, key)
+                merged = body if stored is None else _merged(body, unpack(key, stored)[2])
                 batch.append((Space.DATA, key, pack(digest_of(key, merged), 0, merged)))
             else:
                 at = hint_key(replica, key)
-                batch.append((Space.HINTS, at, pack_hint(at, Hint(0, 0, _merged(body, self._hint_at(at))))))
+                stored = self._engine.get(Space.HINTS, at)
+                merged = body if stored is None else _merged(body, unpack_hint(at, stored).body)
+                batch.append((Space.HINTS, at, pack_hint(at, Hint(0, 0, merged))))
         self._engine.write(batch)
         self._count += 1
         return True
 
-    def _record_at(self, key: bytes) -> bytes | None:
-        stored = self._engine.get(Space.DATA, key)
-        return None if stored is None else unpack(key, stored)[2]
 
-    def _hint_at(self, key: bytes) -> bytes | None:
-        stored = self._engine.get(Space.HINTS, key)
-        return None if stored is None else unpack_hint(key, stored).body
-
-
-def _merged(body: bytes, other: bytes | None) -> bytes:
-    return body if other is None else encode_record(sync(decode_record(body), decode_record(other)))
+def _merged(body: bytes, other: bytes) -> bytes:
+    return encode_record(sync(decode_record(body), decode_record(other)))

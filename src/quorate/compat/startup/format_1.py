@@ -82,7 +82,7 @@ def convert(directory: DataDirectory, upgrade: Conversion) -> None:
 
 def plan(configuration: NodeConfiguration, directory: DataDirectory, standing: Standing) -> Conversion:
     """Plan the conversion without writing anything. Raises `StartupError` if it is not possible."""
-    identity, cluster = standing.identity, standing.founding
+    identity, cluster = standing.identity, standing.cluster
     # Choose the secret in the same order as format 1, which did not store a configured secret.
     named = given_cluster(configuration) or read_cluster_file(directory.cluster_path) or cluster
     secret = configuration.secret or named.secret

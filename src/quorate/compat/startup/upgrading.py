@@ -77,7 +77,7 @@ def check_upgrade(
     1."""
     standing = identify(configuration, directory)
     conversion = format_1.plan(configuration, directory, standing) if format_1.holds(directory) else None
-    cluster = standing.founding if conversion is None else conversion.cluster
+    cluster = standing.cluster if conversion is None else conversion.cluster
     peers = _peers_in(cluster, standing.identity.name) if ask_peers else {}
     # If another member is already migrated, continue: the earlier release may lack the majority to finish a plan.
     if not _ask_levels(configuration, peers, cluster.cluster_id):

@@ -27,7 +27,7 @@ from quorate.base.limits import MIB
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Backup, Part, StoredFile, folder_of, good_backups, is_id
 from quorate.server.backups.writer import BackupFailed, Writer, backups_before
-from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document, reason
+from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document, failing_as
 
 _PART: Final = re.compile(r"(\w+)/([^/]+)\.json")
 _FILE_NAME: Final = re.compile(r"\w[\w.-]*")
@@ -89,13 +89,11 @@ class S3Archive:
         if shutil.disk_usage(folder).free < needed:
             raise CallerError(f"the backup needs {needed // MIB:,} MiB of temporary space in {folder.parent}. {advice}")
         backup.path = folder
-        for node, part in backup.parts.items():
-            for file in part.files:
-                try:
+        with failing_as(CallerError, f"cannot write to {folder.parent}", advice):
+            for node, part in backup.parts.items():
+                for file in part.files:
                     with contextlib.suppress(FileNotFoundError):  # The file stays empty, so it counts as damaged.
                         self.store.download(_file_name(node, file), backup.store_of(node) / file.name, on_bytes)
-                except OSError as error:
-                    raise CallerError(f"cannot write to {folder.parent}: {reason(error)}. {advice}") from None
 
     def require_cluster(self, cluster_id: str) -> None:
         """Raise `BackupFailed` if a node of another cluster has marked the prefix."""

@@ -235,46 +235,17 @@ def folder_of(node: str) -> str:
     return "%2E" + name[1:] if name.startswith(".") else name
 
 
-def backup_ids(folder: Path) -> list[str]:
-    """The ids of all backups in `folder`, the oldest first. Raises `CallerError` if it cannot be read."""
-    try:
-        return sorted(entry.name for entry in folder.iterdir() if is_id(entry.name) and entry.is_dir())
-    except FileNotFoundError:
-        return []
-    except OSError as error:
-        raise CallerError(f"cannot read {folder}: {reason(error)}") from None
-
-
 def read_part(directory: Path) -> Part | None:
     """Read the part in `directory`. Return None if it is missing or unfinished, and raise `StartupError` if it is
     damaged."""
     return read_as(directory / PART_NAME, Part, "the list of files", "use another backup")
 
 
-def read_backup(folder: Path, backup_id: str) -> Backup:
-    """Read the descriptions of a backup's parts, without checking their data. Raises `NewerFormat` for a newer part."""
-    backup = Backup(backup_id, folder / backup_id, {}, {})
-    with contextlib.suppress(FileNotFoundError):  # Another node may be removing this backup right now.
-        for directory in sorted(backup.path.iterdir()):
-            try:
-                part = read_part(directory)
-            except NewerFormat:
-                raise
-            except StartupError as error:
-                backup.problems[directory.name] = str(error)
-            else:
-                if part is None:
-                    backup.problems[directory.name] = "is incomplete: the node is still writing it, or was interrupted"
-                else:
-                    backup.parts[part.node] = part
-    return backup
-
-
 class Archive(Protocol):
     """A place with backups: a folder, or a prefix in object storage. `str` gives its path or URL."""
 
     def ids(self) -> list[str]:
-        """Return the ids of all backups, the oldest first."""
+        """Return the ids of all backups, the oldest first. Raises `CallerError` if the place cannot be read."""
 
     def read(self, backup_id: str) -> Backup:
         """Read the descriptions of a backup's parts, but not their data. Raises `NewerFormat` for a newer part."""
@@ -293,10 +264,31 @@ class Folder:
         return str(self.path)
 
     def ids(self) -> list[str]:
-        return backup_ids(self.path)
+        try:
+            return sorted(entry.name for entry in self.path.iterdir() if is_id(entry.name) and entry.is_dir())
+        except FileNotFoundError:
+            return []
+        except OSError as error:
+            raise CallerError(f"cannot read {self.path}: {reason(error)}") from None
 
     def read(self, backup_id: str) -> Backup:
-        return read_backup(self.path, backup_id)
+        backup = Backup(backup_id, self.path / backup_id, {}, {})
+        with contextlib.suppress(FileNotFoundError):  # Another node may be removing this backup right now.
+            for directory in sorted(backup.path.iterdir()):
+                try:
+                    part = read_part(directory)
+                except NewerFormat:
+                    raise
+                except StartupError as error:
+                    backup.problems[directory.name] = str(error)
+                else:
+                    if part is None:
+                        backup.problems[directory.name] = (
+                            "is incomplete: the node is still writing it, or was interrupted"
+                        )
+                    else:
+                        backup.parts[part.node] = part
+        return backup
 
     def has(self, backup: Backup, node: str, file: StoredFile) -> bool:
         return os.access(backup.store_of(node) / file.name, os.F_OK)

@@ -107,7 +107,10 @@ class BackupReader:
         """Yield the storage key and record of each key in a live bucket epoch. The key has the bucket's plain name."""
         resolves = cache(self._resolves)
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
-        streams = [stream for node in self._snapshots for stream in self._streams(node)]
+        streams = []
+        for node in self._snapshots:
+            streams.append(self._whole(node, Space.DATA, b""))
+            streams += [self._whole(node, Space.HINTS, replica) for replica in self._hinted_replicas(node)]
         prefix = named = b""
         is_live = shows_one = False
         for key, body in merged_records(streams, self._is_register, self._synced):
@@ -191,10 +194,6 @@ class BackupReader:
         for snapshot in self._snapshots.values():
             snapshot.close()
 
-    def _streams(self, node: str) -> list[Iterator[StoredRecord]]:
-        hints = [self._whole(node, Space.HINTS, prefix) for prefix in self._hinted_replicas(node)]
-        return [self._whole(node, Space.DATA, b""), *hints]
-
     def _hinted_replicas(self, node: str) -> Iterator[bytes]:
         snapshot, start = self._snapshots[node], b"\0\0"
         while first := next(readable_pairs(snapshot, Space.HINTS, start, END, partial(self._note, node)), None):
@@ -246,11 +245,11 @@ class BackupPages:
         """A cache of one collection's page log in each part, for pages that are not stored on their own."""
 
     def of(self, key: bytes) -> PageSet:
-        return PageSet(key, partial(self._rows, key))
+        def rows(page: bytes) -> Rows | None:
+            encoded = self._encoded(key, page)
+            return None if encoded is None else rows_in(encoded)
 
-    def _rows(self, key: bytes, page: bytes) -> Rows | None:
-        encoded = self._encoded(key, page)
-        return None if encoded is None else rows_in(encoded)
+        return PageSet(key, rows)
 
     def _encoded(self, key: bytes, page: bytes) -> bytes | None:
         return self._stored(key, page) or self._logged(key, page)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import calendar
-import datetime
 import logging
 import shutil
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -47,9 +47,12 @@ class _GoodBackup(msgspec.Struct):
 class _Written:
     """The state of the part that is being written, or was written last."""
 
-    def __init__(self, folder: str, backup_id: str, node: Node) -> None:
+    def __init__(self, folder: str, backup_id: str, node: Node, regional: bool) -> None:
         self.folder = folder
         self.backup_id = backup_id
+        self.at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        region = region_of(node.ring(), node.self_number())
+        self.members = [member.name for member in node.ring().members if member.region == region or not regional]
         self.metadata = msgspec.msgpack.encode(node.view.metadata.public()).hex()
         self.users = dict(node.view.metadata.users)
         lacks_transactions = node.storage.emptied.affects_live_keys
@@ -119,8 +122,8 @@ class BackupService:
         except CallerError as error:
             reply(Failure("caller", str(error)))
             return
-        written = self._written = _Written(folder, backup_id, self._node)
-        identity, describe = self._identity, self._describer(written, regional)
+        written = self._written = _Written(folder, backup_id, self._node, regional)
+        identity, describe = self._identity, partial(self._describe, written)
         how = (backup_id, identity.cluster_id, identity.name, full, describe, written.progress)
         writer = PartWriter(Path(folder), *how) if store is None else S3PartWriter(store, *how)
         written.thread = threading.Thread(
@@ -245,35 +248,26 @@ class BackupService:
         written.seconds = time.monotonic() - written.began_s
         written.ended = True
 
-    def _describer(self, written: _Written, regional: bool) -> Callable[[list[StoredFile]], Part]:
-        """Return the function that builds `part.json` from the list of files. It uses the ring at the start of the
-        backup."""
+    def _describe(self, written: _Written, files: list[StoredFile]) -> Part:
         node, identity = self._node, self._identity
-        ring = node.ring()
-        own = region_of(ring, identity.number)
-        at = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-
-        def describe(files: list[StoredFile]) -> Part:
-            return Part(
-                backup=written.backup_id,
-                cluster_id=identity.cluster_id,
-                node=identity.name,
-                number=identity.number,
-                at=at,
-                software=__version__,
-                members=[member.name for member in ring.members if member.region == own or not regional],
-                metadata=written.metadata,
-                unfilled=written.unfilled,
-                receives_hints=written.receives_hints,
-                # Read the epochs after the copy, so that the bound covers everything in it.
-                epochs=node.storage.epochs.reserved,
-                files=files,
-                feature_level=node.view.metadata.level,
-                users=written.users,
-                traces=msgspec.msgpack.encode(written.traces).hex(),
-            )
-
-        return describe
+        return Part(
+            backup=written.backup_id,
+            cluster_id=identity.cluster_id,
+            node=identity.name,
+            number=identity.number,
+            at=written.at,
+            software=__version__,
+            members=written.members,
+            metadata=written.metadata,
+            unfilled=written.unfilled,
+            receives_hints=written.receives_hints,
+            # Read the epochs after the copy, so that the bound covers everything in it.
+            epochs=node.storage.epochs.reserved,
+            files=files,
+            feature_level=node.view.metadata.level,
+            users=written.users,
+            traces=msgspec.msgpack.encode(written.traces).hex(),
+        )
 
     def _document(self) -> dict[str, Any]:
         written = self._written

@@ -24,7 +24,7 @@ from xxhash import xxh3_128
 
 from quorate._platform import drop_from_page_cache, lower_thread_priority, sync_file
 from quorate.adapters.storage.atomic_files import sync_directory
-from quorate.adapters.storage.background_threads import NICENESS
+from quorate.adapters.storage.rocksdb_options import NICENESS
 from quorate.base.errors import QuorateError, StartupError
 from quorate.base.limits import BACKUP_BYTES_PER_S_MAX, BACKUP_FREE_FRACTION_MIN
 from quorate.server.backups.parts import (
@@ -37,7 +37,6 @@ from quorate.server.backups.parts import (
     Folder,
     Part,
     StoredFile,
-    backup_ids,
     folder_of,
     good_backups,
     pieces,
@@ -264,7 +263,7 @@ class PartWriter(Writer[Path]):
 
 def _own_parts(folder: Path, node: str) -> dict[str, Path]:
     """Return the folder for the part of `node` in each backup, by id and the oldest first. It may not exist."""
-    return {backup_id: folder / backup_id / folder_of(node) for backup_id in backup_ids(folder)}
+    return {backup_id: folder / backup_id / folder_of(node) for backup_id in Folder(folder).ids()}
 
 
 def record_good(folder: Path, backup_id: str, node: str) -> None:
@@ -293,7 +292,7 @@ def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> lis
     if good_id is not None and good_id not in good:
         record_good(folder, good_id, node)
         good = [one for one in reversed(own) if one in good or (own[one] / GOOD_NAME).exists()]
-    old = backups_before(backup_ids(folder), good, keep)
+    old = backups_before(Folder(folder).ids(), good, keep)
     for backup_id in old:
         # Renamed first: a backup that is half removed must not look like one that is damaged. Other nodes may remove
         # the same one.

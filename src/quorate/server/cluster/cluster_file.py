@@ -38,7 +38,7 @@ from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.secrets import ClusterSecret, newest
 from quorate.node.notifications.protocol import RedisSettings
 from quorate.server.configuration import EngineName, NodeConfiguration, check_as_redis, decode_secret
-from quorate.server.directory.json_files import read_as, reason, write_document
+from quorate.server.directory.json_files import failing_as, read_as, write_document
 
 SECRET_BYTES = 32
 _PRIVATE = 0o600
@@ -183,11 +183,9 @@ def found_cluster(cluster_id: str, members: Sequence[Member], settings: NodeConf
 
 def write_cluster_file(path: Path, cluster: ClusterFile) -> None:
     """Replace the cluster file at `path` atomically. Raises `StartupError`, and then leaves the old file intact."""
-    try:
+    with failing_as(StartupError, f"cannot write the cluster file {path}"):
         path.parent.mkdir(parents=True, exist_ok=True)
         write_document(path, cluster, cluster.feature_level)
-    except OSError as error:
-        raise StartupError(f"cannot write the cluster file {path}: {reason(error)}") from None
 
 
 def mark_served(path: Path) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -26,7 +27,7 @@ from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.membership.metadata import of_another_cluster
 from quorate.node.membership.paxos.ledger import LedgerState, Memory
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
-from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, write_cluster_file
+from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster_file
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity, refuse_newer
 from quorate.storage.documents import load, sealed
@@ -43,20 +44,24 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
     if not (path / "identity.json").exists():
         raise StartupError(f"{path} holds no node: name the data directory of a copied node")
     refuse_newer(path)
-    directory = DataDirectory.open(path, prepare=_upgrade)
+    # Migrate the copy if it has an old format, because its original may still run an earlier release.
+    upgrade = partial(upgrade_directory, NodeConfiguration(data=str(path)), ask_peers=False)
+    directory = DataDirectory.open(path, prepare=upgrade)
     try:
         identity, cluster = directory.identity(), read_cluster_file(directory.cluster_path)
         assert identity is not None
         if cluster is None:
             raise StartupError(f"{directory.cluster_path} is missing; copy it from another node's data directory")
         origin = cluster.copy_of or identity.cluster_id
-        cluster_id = _derived(origin, name, *(f"{member}={peers[member]}" for member in sorted(peers)))[:_ID_DIGITS]
+        parts = ["quorate detach", origin, name, *(f"{member}={peers[member]}" for member in sorted(peers))]
+        cluster_id = hashlib.sha256("\n".join(parts).encode()).hexdigest()[:_ID_DIGITS]
         if identity.cluster_id not in (origin, cluster_id):
             raise StartupError(f"the node in {path} was detached already, under another name or with other addresses")
         if identity.engine != "memory":
             _convert_store(directory.store_path, cluster_id, peers)
         if cluster.cluster_id != cluster_id:
-            write_cluster_file(directory.cluster_path, _converted(cluster, origin, cluster_id, peers))
+            converted = cluster.renewed(of_another_cluster(cluster.founding(), cluster_id, peers))
+            write_cluster_file(directory.cluster_path, replace(converted, addresses=None, copy_of=origin))
         # Record at least the oldest supported level, which completes the migration of an older directory.
         level = max(identity.feature_level, FEATURE_LEVEL_MIN)
         identity = replace(identity, cluster_id=cluster_id, feature_level=level)
@@ -64,16 +69,6 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
         return identity
     finally:
         directory.close()
-
-
-def _upgrade(directory: DataDirectory) -> None:
-    """Migrate the copy if it has an old format, because its original may still run an earlier release."""
-    upgrade_directory(NodeConfiguration(data=str(directory.path)), directory, ask_peers=False)
-
-
-def _converted(cluster: ClusterFile, origin: str, cluster_id: str, peers: Mapping[str, str]) -> ClusterFile:
-    converted = cluster.renewed(of_another_cluster(cluster.founding(), cluster_id, peers))
-    return replace(converted, addresses=None, copy_of=origin)
 
 
 def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> None:
@@ -96,8 +91,3 @@ def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> Non
         raise CallerError(f"the ring in {path} cannot be used: {error}") from error
     finally:
         engine.close()
-
-
-def _derived(*parts: str) -> str:
-    """64 hexadecimal digits derived from `parts`, which they do not reveal."""
-    return hashlib.sha256("\n".join(("quorate detach", *parts)).encode()).hexdigest()

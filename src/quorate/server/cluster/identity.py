@@ -65,14 +65,12 @@ class Standing(msgspec.Struct, frozen=True):
 
     identity: Identity
     cluster: ClusterFile
-    """The cluster file that the node starts with, with the configured password applied."""
+    """The cluster file that the node starts with and stores, with the configured password and addresses applied."""
     own: Member
     """This node, with its configured addresses and the ring's labels."""
     listen: dict[str, str]
     """The host:port to listen on for `client`, `http` and `peer`."""
     warnings: list[str]
-    founding: ClusterFile
-    """The cluster file to store in the data directory."""
     is_new: bool
     newborn: bool
     """True if the node founded or joined its cluster in this start, so that no other node has relied on it yet.
@@ -84,7 +82,7 @@ class Standing(msgspec.Struct, frozen=True):
     def new_cluster(self) -> bool:
         """True if an empty store means that no data was lost: the cluster is new, or its engine keeps nothing
         anyway."""
-        return self.founding.new or self.identity.engine == "memory"
+        return self.cluster.new or self.identity.engine == "memory"
 
 
 def identify(configuration: NodeConfiguration, directory: DataDirectory, joined: Became | None = None) -> Standing:
@@ -98,28 +96,27 @@ def identify(configuration: NodeConfiguration, directory: DataDirectory, joined:
     if configuration.new_cluster:
         refuse_used(directory, known is not None)
     if known is not None:
-        identity, founding = known, _resume(configuration, directory, known, given)
+        identity, cluster = known, _resume(configuration, directory, known, given)
     elif joined is not None:
-        identity, founding, made = joined
+        identity, cluster, made = joined
     else:
-        identity, founding, made = _found(configuration, directory, given)
+        identity, cluster, made = _found(configuration, directory, given)
     # Store the configured password in the cluster file too, for later starts without it and for nodes that join.
-    founding = cluster = msgspec.structs.replace(founding, password=configuration.password or founding.password)
-    member = founding.ring.member(identity.number)
-    own = _reached(configuration, member, _remembered(founding, member))
-    listen = _listen_addresses(configuration, own)
+    cluster = msgspec.structs.replace(cluster, password=configuration.password or cluster.password)
+    member = cluster.ring.member(identity.number)
+    own = _reached(configuration, member, _remembered(cluster, member))
     moved = OwnAddresses(own.client_address, own.http_address, own.peer_address)
+    listen = {what: getattr(configuration, f"{what}_listen") or getattr(moved, what) for what in LISTEN_DEFAULT}
     warnings = _address_warnings(member, own)
     exposed = check_exposure(listen, cluster.password, decode_secret(cluster.secret), configuration.insecure)
     clear_text = clear_text_warning(listen, bool(configuration.tls_certificate), configuration.tls_optional)
     warnings += filter(None, (exposed, clear_text))
     return Standing(
         identity=identity,
-        cluster=cluster,
+        cluster=msgspec.structs.replace(cluster, addresses=moved if own != member else None),
         own=own,
         listen=listen,
         warnings=warnings,
-        founding=msgspec.structs.replace(founding, addresses=moved if own != member else None),
         is_new=known is None,
         newborn=made,
     )
@@ -140,10 +137,10 @@ def establish(standing: Standing, directory: DataDirectory) -> None:
 
     The identity is written last, and the directory counts as new until then. Raises `StartupError`.
     """
-    if read_cluster_file(directory.cluster_path) != standing.founding:
-        write_cluster_file(directory.cluster_path, standing.founding)
+    if read_cluster_file(directory.cluster_path) != standing.cluster:
+        write_cluster_file(directory.cluster_path, standing.cluster)
     if standing.is_new:
-        directory.claim(msgspec.structs.replace(standing.identity, feature_level=standing.founding.feature_level))
+        directory.claim(msgspec.structs.replace(standing.identity, feature_level=standing.cluster.feature_level))
 
 
 def given_cluster(configuration: NodeConfiguration) -> ClusterFile | None:
@@ -338,14 +335,6 @@ def _reached(configuration: NodeConfiguration, member: Member, remembered: OwnAd
     return msgspec.structs.replace(
         member, client_address=told("client"), http_address=told("http"), peer_address=told("peer")
     )
-
-
-def _listen_addresses(configuration: NodeConfiguration, own: Member) -> dict[str, str]:
-    return {
-        "client": configuration.client_listen or own.client_address,
-        "http": configuration.http_listen or own.http_address,
-        "peer": configuration.peer_listen or own.peer_address,
-    }
 
 
 def _address_warnings(member: Member, own: Member) -> list[str]:

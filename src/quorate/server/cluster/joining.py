@@ -159,16 +159,6 @@ async def _clusters_at(
     return {address: answer for address, answer in zip(asked, answers, strict=True) if isinstance(answer, tuple)}
 
 
-def _required_secret(secret: str) -> str:
-    if not secret:
-        raise StartupError(
-            "the nodes of a cluster need a common secret. Set QUORATE_SECRET in the environment, or `secret` in the "
-            "file of --config. To join a running cluster, you can also name a member's cluster.json with --cluster"
-        )
-    decode_secret(secret)
-    return secret
-
-
 def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Application:
     """Determine the candidate's identity, and check that it could serve. Writes nothing; raises `StartupError`."""
     given = given_cluster(configuration)
@@ -179,7 +169,12 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Appli
             f"--peers names only this node, {configuration.peers[0]}. Name all nodes of the cluster. To start a "
             "cluster of one node, use --new-cluster instead"
         )
-    secret = _required_secret(configuration.secret or (given.secret if given is not None else ""))
+    secret = configuration.secret or (given.secret if given is not None else "")
+    if not decode_secret(secret):
+        raise StartupError(
+            "the nodes of a cluster need a common secret. Set QUORATE_SECRET in the environment, or `secret` in the "
+            "file of --config. To join a running cluster, you can also name a member's cluster.json with --cluster"
+        )
     password = configuration.password or (given.password if given is not None else "")
     listen, told = addresses_of_new(configuration, password)
     for what, words in (("client", "client"), ("http", "HTTP client"), ("peer", "peer")):
@@ -390,10 +385,7 @@ class Waiting:
         members = [as_member(found, number) for number, found in enumerate(founders, 1)]
         cluster = found_cluster(new_id(), members, self._application.settings)
         log.info("creating cluster %s with %s", cluster.cluster_id, ", ".join(member.name for member in members))
-        own = members[0]
-        identity = Identity(cluster.cluster_id, own.id, own.name, own.number, cluster.engine)
-        self._joined = Became(identity, cluster)
-        self._end()
+        self._become(members[0], cluster, newborn=True)
 
     def _report_founders(self) -> None:
         """Log changes in the nodes that this one is waiting for, or that refuse its secret."""
@@ -444,8 +436,11 @@ class Waiting:
         settings = application.settings
         cluster = joined_cluster(settings.password, settings.engine or "rocksdb", reply.ring, reply.grace_s)
         log.info("this node is member %d of cluster %s%s", member.number, cluster.cluster_id, what)
+        self._become(member, cluster, newborn=not returns)
+
+    def _become(self, member: Member, cluster: ClusterFile, newborn: bool) -> None:
         identity = Identity(cluster.cluster_id, member.id, member.name, member.number, cluster.engine)
-        self._joined = Became(identity, cluster, newborn=not returns)
+        self._joined = Became(identity, cluster, newborn)
         self._end()
 
     def _announce(self) -> None:

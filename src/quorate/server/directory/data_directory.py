@@ -39,7 +39,7 @@ from quorate.adapters.storage.shutdown_marker import refuse_newer_marker
 from quorate.base.errors import NewerFormat, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.server.directory.json_files import read_as, reason, write_document
+from quorate.server.directory.json_files import failing_as, read_as, reason, write_document
 
 RETIRED_NAME = "retired.json"
 LOCK_WAIT_MS = 2_000
@@ -98,6 +98,10 @@ class DataDirectory:
 
     def __init__(self, path: Path, lock: int, made: bool) -> None:
         self.path = path
+        self.store_path = path / "store"
+        self.cluster_path = path / "cluster.json"
+        self.identity_path = path / "identity.json"
+        self.candidate_path = path / "candidate.json"
         self._lock = lock
         self.made = made
         """True if a node created the directory. Otherwise, an empty one may be the mount point of a missing volume."""
@@ -159,22 +163,6 @@ class DataDirectory:
         directory = cls(path, -1, made=_MADE in os.pread(lock, 64, 0))
         os.close(lock)
         return directory, holder
-
-    @property
-    def store_path(self) -> Path:
-        return self.path / "store"
-
-    @property
-    def cluster_path(self) -> Path:
-        return self.path / "cluster.json"
-
-    @property
-    def identity_path(self) -> Path:
-        return self.path / "identity.json"
-
-    @property
-    def candidate_path(self) -> Path:
-        return self.path / "candidate.json"
 
     def identity(self) -> Identity | None:
         """Return the directory's identity, or None if it is new. Raises `StartupError` if the identity is damaged or
@@ -293,10 +281,8 @@ def read_host_file(path: Path) -> HostFile | None:
 
 def write_host_file(path: Path, name: str, workers: int) -> None:
     """Write workers.json in `path`. Raises `StartupError` if the write fails."""
-    try:
+    with failing_as(StartupError, f"cannot write {path / WORKERS_FILE}"):
         write_document(path / WORKERS_FILE, HostFile(name, workers))
-    except OSError as error:
-        raise StartupError(f"cannot write {path / WORKERS_FILE}: {reason(error)}") from None
 
 
 def keep_private() -> None:

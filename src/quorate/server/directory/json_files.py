@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import errno
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -16,7 +17,7 @@ import msgspec
 from xxhash import xxh3_64_hexdigest
 
 from quorate.adapters.storage.atomic_files import replace_file
-from quorate.base.errors import NewerFormat, StartupError
+from quorate.base.errors import NewerFormat, QuorateError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.compat.levels import FIRST_LEVEL
 
@@ -81,6 +82,15 @@ def reason(error: OSError) -> str:
     if error.errno == errno.EROFS:
         return "the file system is read-only"
     return (error.strerror or str(error)).lower()
+
+
+@contextmanager
+def failing_as(kind: type[QuorateError], what: str, advice: str = "") -> Iterator[None]:
+    """Turn an `OSError` of the block into `kind`, with the message "`what`: its reason. `advice`"."""
+    try:
+        yield
+    except OSError as error:
+        raise kind(f"{what}: {reason(error)}" + (f". {advice}" if advice else "")) from None
 
 
 def _checksum(document: Mapping[str, Any]) -> str:

@@ -23,7 +23,7 @@ from quorate.api.resp.server import RespServer
 from quorate.base.errors import StartupError
 from quorate.net.address import split_address
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.directory.json_files import reason
+from quorate.server.directory.json_files import failing_as
 from quorate.server.settings.addresses import is_loopback
 from quorate.server.settings.reloading import Reloading
 
@@ -124,10 +124,8 @@ def _names(leaf: x509.Certificate) -> tuple[str, ...]:
 
 
 def _bytes(path: Path, setting: str) -> bytes:
-    try:
+    with failing_as(StartupError, f"cannot read {setting} {path}"):
         return path.read_bytes()
-    except OSError as error:
-        raise StartupError(f"cannot read {setting} {path}: {reason(error)}") from None
 
 
 def _date(at_s: float) -> str:

@@ -11,7 +11,7 @@ import logging
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Literal, Protocol
+from typing import Final, Literal
 
 from quorate._platform import command_that_shows_listener
 from quorate.api.http.problems import Problem, raw_answer
@@ -40,10 +40,7 @@ _LAST_BYTES_S: Final = 0.1
 log = logging.getLogger("quorate.server")
 
 
-class Port(Protocol):
-    """The part of `asyncio.Server` that the node uses, which `TlsPort` implements too."""
-
-    def close(self) -> None: ...
+Port = asyncio.Server | TlsPort
 
 
 async def open_port(
@@ -144,9 +141,7 @@ async def drain(server: RespServer | HttpServer) -> None:
 
 async def _finish_pops(server: RespServer, most_ms: int) -> None:
     """Wait until the pops in progress have an outcome, and have delivered or requeued their elements."""
-    now_s = asyncio.get_running_loop().time
-    until_s = now_s() + most_ms / 1000
-    while server.pops_in_flight:
-        if now_s() >= until_s:
-            return
-        await asyncio.sleep(_LOOK_AGAIN_S)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(most_ms / 1000):
+            while server.pops_in_flight:  # noqa: ASYNC110 - no event marks their end
+                await asyncio.sleep(_LOOK_AGAIN_S)

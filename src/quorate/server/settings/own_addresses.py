@@ -42,31 +42,22 @@ def settle_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConf
             raise
         return configuration
     host, port = parse_address(entry, "peers")
-    listen_host = _listen_host(host)
-    listen = {
-        "peer": configuration.peer_listen or join_address(listen_host, port),
-        "client": configuration.client_listen or join_address(listen_host, CLIENT_PORT),
-        "http": configuration.http_listen,
-    }
-    return replace(_reached_at(host, configuration, listen), peer_advertise=entry)
+    return replace(_listening(configuration, _listen_host(host), port, host), peer_advertise=entry)
 
 
 def _towards_members(configuration: NodeConfiguration) -> NodeConfiguration:
     hosts = [address for peer in configuration.join for address in _resolved(parse_address(peer, "join")[0])]
     own = next(filter(None, map(_source, hosts)), "")
-    if not own or is_loopback(own):
-        return configuration
+    return configuration if not own or is_loopback(own) else _listening(configuration, own, PEER_PORT, own)
+
+
+def _listening(configuration: NodeConfiguration, interface: str, peer_port: int, host: str) -> NodeConfiguration:
+    """Return `configuration` listening on `interface` by default. On all interfaces, it advertises `host`."""
     listen = {
-        "peer": configuration.peer_listen or join_address(own, PEER_PORT),
-        "client": configuration.client_listen or join_address(own, CLIENT_PORT),
+        "peer": configuration.peer_listen or join_address(interface, peer_port),
+        "client": configuration.client_listen or join_address(interface, CLIENT_PORT),
         "http": configuration.http_listen,
     }
-    return _reached_at(own, configuration, listen)
-
-
-def _reached_at(host: str, configuration: NodeConfiguration, listen: dict[str, str]) -> NodeConfiguration:
-    """Return `configuration` with the addresses in `listen`. A node that listens on all interfaces advertises
-    `host`."""
     settings = {f"{what}_listen": text for what, text in listen.items()}
     for what, text in listen.items():
         if text and not getattr(configuration, f"{what}_advertise"):

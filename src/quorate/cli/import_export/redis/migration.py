@@ -35,7 +35,7 @@ from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, RedisTls, Sett
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
 from quorate.client.wire.credentials import login_arguments
-from quorate.server.directory.json_files import reason
+from quorate.server.directory.json_files import failing_as
 from quorate.server.settings.addresses import parse_address
 
 KEYS_PER_REQUEST = 4
@@ -106,11 +106,9 @@ def _target(settings: Settings, database: int) -> Server:
 
 
 def _report(path: Path) -> IO[str]:
-    try:
+    with failing_as(CallerError, f"cannot write {path}", "Choose another file with --rejects"):
         path.touch(mode=0o600)
         return path.open("w", encoding="utf-8")
-    except OSError as error:
-        raise CallerError(f"cannot write {path}: {reason(error)}. Choose another file with --rejects") from None
 
 
 class _Migration:

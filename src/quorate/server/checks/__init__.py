@@ -1,1 +1,0 @@
-"""The checks of `quorate doctor`, which change nothing on the host. Start with `doctor`."""

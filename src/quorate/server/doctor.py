@@ -1,0 +1,375 @@
+"""The checks of `quorate doctor`, for a host before a node starts there or while it runs.
+
+They write only one temporary file, to measure the disk, and never join a cluster. They call the same functions that
+would refuse a start. They take only seconds, whatever is broken: names are resolved in threads that the process does
+not wait for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import platform
+import resource
+import socket
+import statistics
+import tempfile
+import threading
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from importlib.metadata import version
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from quorate import __version__
+from quorate._compiled import BUILD, COMPILED
+from quorate._platform import allow_open_files, clock_is_synchronised, file_system_type, memory_bytes, sync_data
+from quorate.adapters.runtime.system import SystemRng
+from quorate.adapters.transport.candidate import hello_of
+from quorate.adapters.transport.tls import PeerTls
+from quorate.base.errors import PeerError, StartupError
+from quorate.base.limits import MIB
+from quorate.base.options import NodeOptions
+from quorate.compat.startup.upgrading import check_newcomer, check_upgrade, needs_upgrade
+from quorate.net.address import join_address, split_address
+from quorate.node.membership.workers import worker_name
+from quorate.server.cluster.identity import NAME_DEFAULT, addresses_of_new, given_cluster, identify, refuse_retired
+from quorate.server.cluster.joining import prepare
+from quorate.server.configuration import NodeConfiguration, cache_bytes
+from quorate.server.directory.data_directory import DataDirectory, new_id, read_host_file, refuse_newer
+from quorate.server.directory.json_files import reason
+from quorate.server.network.certificates import ClientTls, peer_tls
+from quorate.server.network.client_ports import bind
+from quorate.server.process import FILES_WANTED
+from quorate.server.settings.addresses import is_loopback
+from quorate.server.settings.own_addresses import settle_addresses
+
+State = Literal["ok", "warning", "problem"]
+
+NODE_BYTES: Final = 300 * MIB
+"""Memory that a node uses in addition to its caches: see docs/internals/performance.md."""
+FREE_FRACTION_WANTED: Final = 0.2
+SYNC_MS_WANTED: Final = 20
+_SYNCS_MAX: Final = 20
+_SYNCING_S_MAX: Final = 1.0
+_PAGE: Final = bytes(4096)
+_VOLATILE: Final = {"tmpfs", "ramfs", "overlay"}
+RESOLVE_S_MAX: Final = 5.0
+PEERS_MAX: Final = 64
+"""The most other nodes that are checked. They are contacted concurrently."""
+NAMED_MAX: Final = 3
+OFFSET_MS_WANTED: Final = 1_000
+
+
+class Finding(NamedTuple):
+    """The result of one check, which is one line of the report."""
+
+    check: str
+    state: State
+    text: str
+
+
+class _Prospect(NamedTuple):
+    """The addresses and cluster that a node would use if it were started with the configuration."""
+
+    text: str
+    listen: dict[str, str]
+    """The host:port to listen on for `client`, `http` and `peer`. Empty if the node is already running."""
+    told: dict[str, str]
+    """The host:port that the node advertises for `client`, `http` and `peer`."""
+    cluster_id: str
+    """The id of the node's cluster, or empty if the node will take it from the member that it joins."""
+    others: list[str]
+    """The peer addresses of the other nodes that this node would contact."""
+    may_be_first: bool = False
+    """True if the other nodes need not be running yet, because all of them are founding a cluster together."""
+
+
+def examine(configuration: NodeConfiguration) -> Iterator[Finding]:
+    """Run the checks in order. Raises `StartupError` if there is nothing to check."""
+    if not configuration.data:
+        raise StartupError("name the node's data directory, which need not exist yet. Add --data DIR")
+    configuration, workers = _first_worker(configuration)
+    prospect = None
+    try:
+        prospect = _prospect(configuration)
+        yield Finding("node", "ok", prospect.text)
+    except StartupError as error:
+        yield Finding("node", "problem", str(error))
+    yield check_software()
+    yield check_open_files()
+    yield check_memory(configuration.cache_bytes_max, workers)
+    yield check_disk(Path(configuration.data))
+    if prospect is None:
+        yield check_clock([], configuration.clock_skew_max_ms)
+        return
+    if prospect.listen:
+        yield _check_ports(prospect.listen, workers)
+    if configuration.tls_certificate:
+        yield _check_certificate(configuration, prospect.told)
+    others = prospect.others[:PEERS_MAX]
+    found = resolve([*prospect.listen.values(), *prospect.told.values(), *others])
+    yield check_names(prospect.listen, prospect.told, others, found)
+    peers = ask_peers(others, found, peer_tls(configuration))
+    if peers:
+        yield check_peers(peers, prospect.cluster_id, prospect.may_be_first)
+    yield check_clock(peers, configuration.clock_skew_max_ms)
+
+
+def _first_worker(configuration: NodeConfiguration) -> tuple[NodeConfiguration, int]:
+    """Return the configuration of the host's first or only node, and the number of its workers."""
+    path = Path(configuration.data)
+    host = read_host_file(path)
+    workers = host.workers if host is not None else configuration.workers or 1
+    if workers == 1:
+        return configuration, 1
+    name = worker_name(host.name if host is not None else configuration.name or NAME_DEFAULT, 1)
+    return replace(configuration, name=name, data=str(path / name), workers=1), workers
+
+
+def _prospect(configuration: NodeConfiguration) -> _Prospect:
+    """Work out what a start with `configuration` would do. Raises `StartupError` if that start would be refused."""
+    refuse_newer(Path(configuration.data))
+    directory, holder = DataDirectory.look(Path(configuration.data))
+    refuse_retired(directory.path)
+    is_new = directory.identity() is None
+    if is_new:
+        check_newcomer(configuration)
+    configuration = settle_addresses(configuration, is_new)
+    if (configuration.join or configuration.peers) and is_new:
+        application = prepare(configuration, directory)
+        listen, told = addresses_of_new(configuration, application.settings.password)
+        given = given_cluster(configuration)
+        members = [member.peer_address for member in given.ring.members] if given is not None else []
+        what = "joins the cluster of" if configuration.join else "starts a cluster, or joins the running one, with"
+        text = f"{application.candidacy.name} {what} {', '.join(application.addresses)}"
+        others = list(dict.fromkeys([*application.addresses, *members]))
+        return _Prospect(text, listen, told, application.cluster_id, others, bool(configuration.peers))
+    standing = identify(configuration, directory)
+    own, cluster_id = standing.own, standing.identity.cluster_id
+    told = {"client": own.client_address, "http": own.http_address, "peer": own.peer_address}
+    others = [member.peer_address for member in standing.cluster.ring.members if member.number != own.number]
+    if holder:
+        return _Prospect(f"{own.name} runs as process {holder}", {}, told, cluster_id, others)
+    if needs_upgrade(directory):
+        check_upgrade(configuration, directory)
+        text = f"{own.name} migrates its directory from an earlier release, and resumes in cluster {cluster_id}"
+    elif not standing.is_new:
+        text = f"{own.name} resumes in cluster {cluster_id}"
+    elif standing.newborn:
+        text, cluster_id = f"{own.name} starts a new cluster", ""
+    else:
+        text = f"{own.name} returns to cluster {cluster_id} with an empty disk"
+    return _Prospect(text, standing.listen, told, cluster_id, others)
+
+
+def _check_certificate(configuration: NodeConfiguration, told: dict[str, str]) -> Finding:
+    try:
+        tls = ClientTls(configuration)
+    except StartupError as error:
+        return Finding("certificate", "problem", str(error))
+    if fault := tls.fault(told["client"], told["http"]):
+        return Finding("certificate", "problem", fault)
+    return Finding("certificate", "warning" if tls.certificate.expires_soon() else "ok", tls.certificate.validity())
+
+
+def _check_ports(listen: dict[str, str], workers: int) -> Finding:
+    """Check that the ports of all workers are free. Each worker has the ports after those of the previous one."""
+    for what, address in listen.items():
+        host, port = split_address(address)
+        for index in range(workers):
+            try:
+                bind(join_address(host, port + index), "HTTP client" if what == "http" else what).close()
+            except StartupError as error:
+                return Finding("ports", "problem", str(error))
+    return Finding(
+        "ports", "ok", f"free: {', '.join(listen.values())}" + (f" and {workers - 1} more of each" * (workers > 1))
+    )
+
+
+def check_disk(path: Path) -> Finding:
+    """Check the free space and sync latency of the disk for `path`, which need not exist. Writes one temporary file."""
+    folder = next(place for place in (path, *path.absolute().parents) if place.exists())
+    try:
+        disk = os.statvfs(folder)
+        sync_ms = _sync_ms(folder)
+    except OSError as error:
+        text = f"cannot write to {folder}: {reason(error)}. Make it writable, or choose another --data"
+        return Finding("disk", "problem", text)
+    free = disk.f_bavail / max(1, disk.f_blocks)
+    text = f"{disk.f_bavail * disk.f_frsize / 1024**3:,.1f} GiB free ({free:.0%}), {sync_ms:.1f} ms for a sync"
+    if free < NodeOptions().disk_free_fraction_min:
+        return Finding("disk", "problem", f"{text}. A node would refuse writes: free space")
+    if (kind := file_system_type(folder)) in _VOLATILE:
+        return Finding("disk", "warning", f"{text}, on {kind}, which does not outlive its machine or container")
+    if free < FREE_FRACTION_WANTED:
+        return Finding("disk", "warning", f"{text}. Keep {FREE_FRACTION_WANTED:.0%} free")
+    if sync_ms > SYNC_MS_WANTED:
+        return Finding("disk", "warning", f"{text}. Each write with durability=fsync waits as long")
+    return Finding("disk", "ok", text)
+
+
+def check_memory(cache_bytes_max: int, workers: int) -> Finding:
+    """Check that the node, or all its workers, fit into the memory of the machine or its control group."""
+    memory = memory_bytes()
+    needed = workers * (sum(cache_bytes(cache_bytes_max, memory)) + NODE_BYTES)
+    text = f"{memory // MIB:,} MiB; the node uses up to {needed // MIB:,} MiB"
+    if needed > memory:
+        return Finding("memory", "warning", f"{text}. Lower cache_bytes_max or the number of workers")
+    return Finding("memory", "ok", text)
+
+
+def check_open_files() -> Finding:
+    """Check this process's limit of open files. A node that runs as a service may have another limit."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    allowed = allow_open_files(FILES_WANTED)  # The kernel may allow fewer than the hard limit.
+    if allowed >= FILES_WANTED:
+        return Finding("open files", "ok", "no limit" if hard == resource.RLIM_INFINITY else f"up to {hard:,}")
+    text = f"up to {allowed:,}, and {FILES_WANTED:,} are recommended. Raise `ulimit -Hn`, or LimitNOFILE of the service"
+    return Finding("open files", "warning", text)
+
+
+def check_software() -> Finding:
+    """Report the installed versions, and whether the compiled build is in use."""
+    text = f"Quorate {__version__} ({BUILD}), Python {platform.python_version()}, rocksdict {version('rocksdict')}"
+    if COMPILED:
+        return Finding("software", "ok", text)
+    return Finding(
+        "software",
+        "warning",
+        f"{text}. To serve 1.6 times as many requests, install a C compiler and then Quorate again",
+    )
+
+
+def _sync_ms(folder: Path) -> float:
+    """The median time that it takes to append a page to a file and sync it; raises `OSError`."""
+    times: list[float] = []
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+        began = time.monotonic()
+        while len(times) < _SYNCS_MAX and time.monotonic() - began < _SYNCING_S_MAX:
+            at = time.monotonic()
+            file.write(_PAGE)
+            sync_data(file.fileno())
+            times.append((time.monotonic() - at) * 1000)
+    return statistics.median(times)
+
+
+class Peer(NamedTuple):
+    """The status that the node at `address` reports."""
+
+    address: str
+    fault: str
+    """Why the node did not respond."""
+    cluster_id: str = ""
+    offset_ms: float = 0
+    """How far that node's clock is ahead of this machine's."""
+
+
+def resolve(addresses: Collection[str]) -> dict[str, str]:
+    """Map each host:port in `addresses` to one with an IP address. Names that cannot be resolved are left out."""
+    found: dict[str, str] = {}
+
+    def look_up(address: str) -> None:
+        host, port = split_address(address)
+        with contextlib.suppress(OSError):
+            found[address] = join_address(str(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0][4][0]), port)
+
+    threads = [threading.Thread(target=look_up, args=(address,), daemon=True) for address in set(addresses)]
+    deadline = time.monotonic() + RESOLVE_S_MAX
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(max(0, deadline - time.monotonic()))
+    return dict(found)
+
+
+def check_names(
+    listen: Mapping[str, str], told: Mapping[str, str], others: Sequence[str], found: Mapping[str, str]
+) -> Finding:
+    """Check that the node's own addresses and those of the other nodes resolve.
+
+    `listen` and `told` have the listening and advertised address of each port. `found` is the result of `resolve`.
+    """
+    every = [*listen.values(), *told.values(), *others]
+    unknown = sorted({split_address(address)[0] for address in every if address not in found})
+    if unknown:
+        return Finding("names", "problem", f"cannot resolve {_listed(unknown)}. Correct DNS or /etc/hosts")
+    for address in listen.values():
+        host, here = split_address(address)[0], split_address(found[address])[0]
+        if is_loopback(here) and not is_loopback(host):
+            remedy = "Correct /etc/hosts, or listen on an address"
+            return Finding("names", "problem", f"{host} is {here} here, so other machines cannot connect. {remedy}")
+    # A name may lead to this machine's loopback here, and to its address elsewhere.
+    if is_loopback(split_address(told["peer"])[0]):
+        remote = [address for address in others if not is_loopback(split_address(found[address])[0])]
+        if remote:
+            remedy = "Set client_listen, http_listen and peer_listen"
+            return Finding("names", "problem", f"{remote[0]} cannot connect to {told['peer']}. {remedy}")
+    return Finding("names", "ok", f"clients connect to {told['client']}, nodes to {told['peer']}")
+
+
+def ask_peers(others: Sequence[str], found: Mapping[str, str], tls: PeerTls) -> list[Peer]:
+    """The reports of the nodes at `others`, except those whose names are not in `found`."""
+
+    async def ask_all() -> list[Peer]:
+        return await asyncio.gather(*(_ask(address, found[address], tls) for address in others if address in found))
+
+    return asyncio.run(ask_all())
+
+
+def check_peers(peers: Sequence[Peer], cluster_id: str, may_be_new: bool = False) -> Finding:
+    """Check that `peers` respond, and all belong to `cluster_id`, or to any one cluster if that is empty.
+
+    With `may_be_new`, they need not be running yet.
+    """
+    members = [peer for peer in peers if peer.cluster_id]
+    strangers = [peer for peer in members if peer.cluster_id != (cluster_id or members[0].cluster_id)]
+    if strangers:
+        text = f"{strangers[0].address} belongs to another cluster, {strangers[0].cluster_id}"
+        return Finding("peers", "problem", f"{text}. Correct the address or the data directory")
+    silent = [f"{peer.address} ({peer.fault})" for peer in peers if peer.fault]
+    if silent:
+        state: State = "problem" if len(silent) == len(peers) and not may_be_new else "warning"
+        text = f"{len(silent)} of {len(peers)} do not respond: {_listed(silent)}"
+        return Finding("peers", state, f"{text}. Start them, or open their peer ports in the firewall")
+    return Finding("peers", "ok", f"{len(peers)} of {len(peers)} respond")
+
+
+def check_clock(peers: Sequence[Peer], skew_max_ms: int) -> Finding:
+    """Check that this machine's clock agrees with those of `peers`, and that a time service keeps it synchronised."""
+    offsets = [(peer.offset_ms, peer.address) for peer in peers if not peer.fault]
+    now = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime())
+    remedy = "Run chrony or systemd-timesyncd on all hosts"
+    if offsets:
+        offset_ms, address = max(offsets, key=lambda pair: abs(pair[0]))
+        if abs(offset_ms) > OFFSET_MS_WANTED:
+            state: State = "problem" if abs(offset_ms) > skew_max_ms else "warning"
+            text = f"{abs(offset_ms) / 1000:,.1f} s {'behind' if offset_ms > 0 else 'ahead of'} {address}"
+            return Finding("clock", state, f"{now}, {text}. {remedy}")
+    synchronised = clock_is_synchronised()
+    if synchronised is None:
+        return Finding("clock", "ok", f"{now}; this system does not report whether it is synchronised")
+    if not synchronised:
+        return Finding("clock", "warning", f"{now}, not synchronised. {remedy}")
+    return Finding("clock", "ok", f"{now}, synchronised")
+
+
+async def _ask(address: str, numeric: str, tls: PeerTls) -> Peer:
+    began, began_ms = time.monotonic(), time.time() * 1000
+    try:
+        hello = await hello_of(numeric, new_id(), SystemRng(), tls)
+    except TimeoutError:
+        return Peer(address, "no answer")
+    except (OSError, PeerError) as error:
+        return Peer(address, getattr(error, "strerror", None) or str(error))
+    halfway_ms = began_ms + (time.monotonic() - began) * 500
+    return Peer(address, "", hello.cluster_id, hello.wall_ms - halfway_ms)
+
+
+def _listed(names: Sequence[str]) -> str:
+    """Format the first few of `names`, followed by the number of the others."""
+    more = len(names) - NAMED_MAX
+    return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
