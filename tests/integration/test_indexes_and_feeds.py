@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Generator
 from contextlib import closing
 from pathlib import Path
+from threading import Timer
 from typing import Any
+from unittest.mock import Mock
 from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
 import quorate
+from quorate import aio
 from quorate.cli.connections.link import Link
+from quorate.client import asynchronous_indexes
 from tests.conftest import Cluster, MakeCluster
 from tests.patience import answered, succeeded
 from tests.settled import eventually
@@ -101,3 +106,25 @@ def test_indexes_and_feeds_in_every_interface(make_cluster: MakeCluster, tmp_pat
         restored = link.document("KV.INDEX", "LIST", "users")
     assert [index["name"] for index in restored["indexes"]] == ["age", "city"]
     assert restored["feed"] != "off"
+
+
+@pytest.mark.extended
+def test_an_idle_follower_waits_at_a_node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, reads = make_cluster(3, patient=True), Mock(wraps=asynchronous_indexes.changes_command)
+    monkeypatch.setattr(asynchronous_indexes, "changes_command", reads)
+
+    async def follow() -> str:
+        async with aio.connect(cluster.addresses, timeout_ms=30_000) as client:
+            return (await anext(aiter(client.bucket("users").changes("now", follow=True)))).key
+
+    with quorate.connect(cluster.addresses, timeout_ms=30_000) as client:
+        users = client.bucket("users")
+        users.feed()
+        eventually("every node has the feed", lambda: built_everywhere(cluster))
+        for first_key in (lambda: next(iter(users.changes("now", follow=True))).key, lambda: asyncio.run(follow())):
+            reads.reset_mock()
+            writer = Timer(1.5, users.put, ("ada", 1))
+            writer.start()
+            assert first_key() == "ada"
+            writer.join()
+            assert reads.call_count <= 5

@@ -8,7 +8,7 @@ from datetime import timedelta
 from time import monotonic
 from typing import Any, Final, TypeVar
 
-from quorate.base.errors import CallerError
+from quorate.base.errors import CallerError, QuorateError
 from quorate.client.calls import Calls
 from quorate.client.values import Codec, Got
 from quorate.client.wire import commands
@@ -21,6 +21,7 @@ from quorate.client.wire.index_commands import (
     hits_of_reply,
     index_command,
     query_command,
+    wait_command,
 )
 from quorate.client.wire.protocol import Command
 from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
@@ -29,6 +30,7 @@ T = TypeVar("T")
 Page = tuple[list[T], str]
 """Entries, and the cursor of the next page."""
 _POLL_S: Final = 0.1
+_WAIT_MS: Final = 2_000
 
 
 class Index:
@@ -147,21 +149,38 @@ class Changes:
         """The position to resume from. Store it after handling a change. Resuming may repeat some changes."""
 
     async def __aiter__(self) -> AsyncIterator[Change]:
-        repeats = Repeats()
-        while True:
-            command = changes_command(self._bucket, self.cursor, self._partial)
-            reply = await self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))
-            changes, cursor, more = changes_of_reply(reply, self._codec, repeats)
-            self.incomplete = reply[3:4] == [1]
-            for change in changes:
-                if change is changes[-1]:
-                    self.cursor = cursor
-                yield change
-            self.cursor = cursor
-            if not more:
+        repeats, waiter = Repeats(), None
+        try:
+            while True:
+                command = changes_command(self._bucket, self.cursor, self._partial)
+                reply = await self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))
+                changes, cursor, more = changes_of_reply(reply, self._codec, repeats)
+                self.incomplete = reply[3:4] == [1]
+                for change in changes:
+                    if change is changes[-1]:
+                        self.cursor = cursor
+                    yield change
+                self.cursor = cursor
+                if more:
+                    continue
                 if not self._follow:
                     return
-                await self._calls.sleep(POLL_MS / 1000)
+                if changes or not await self._wait(waiter := waiter or self._calls.apart()):
+                    await self._calls.sleep(POLL_MS / 1000)
+        finally:
+            if waiter is not None:
+                await waiter.close()
+
+    async def _wait(self, waiter: Calls) -> bool:
+        """Wait at a node for the next change. False if that fails, as it does with Quorate 0.10."""
+        try:
+            # An attempt gets an eighth of the time limit (`Router.attempt_ms`), and must outlast the wait.
+            await waiter.execute(
+                wait_command(self._bucket, self.cursor, self._partial, _WAIT_MS), self._bucket, 12 * _WAIT_MS
+            )
+        except QuorateError:
+            return False
+        return True
 
 
 async def set_feed(calls: Calls, bucket: bytes, on: bool) -> None:

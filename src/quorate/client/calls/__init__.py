@@ -24,6 +24,9 @@ class Calls(Protocol):
         Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`.
         """
 
+    def apart(self) -> Calls:
+        """Return `Calls` with their own connections and latency estimates, for commands that wait. Close them."""
+
     async def sleep(self, seconds: float) -> None: ...
 
     async def map(self, call: Callable[[Any], Coroutine[Any, Any, T]], items: Sequence[Any]) -> list[T]:

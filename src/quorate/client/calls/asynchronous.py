@@ -396,6 +396,11 @@ class AsyncCalls:
             session = self._session_here()
         return session.execute(command, bucket, total_ms)
 
+    def apart(self) -> AsyncCalls:
+        other = AsyncCalls(self._seeds, self._password, self.timeout_ms, self._tls)
+        other._session.router = self._session.router.renewed()
+        return other
+
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 

@@ -222,6 +222,11 @@ class SyncCalls:
         """Close everything. Calls that are under way on other threads end in their own time."""
         self._own_session().close()
 
+    def apart(self) -> SyncCalls:
+        other = SyncCalls(self._seeds, self._password, self.timeout_ms, self._tls)
+        other._session.router = self._session.router.renewed()
+        return other
+
     async def sleep(self, seconds: float) -> None:
         sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 

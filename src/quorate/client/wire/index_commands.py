@@ -78,6 +78,14 @@ def changes_command(bucket: bytes, cursor: object, partial: bool = False) -> Com
     return Command("KV.CHANGES", head, list, Safety.READ, timed=True)
 
 
+def wait_command(bucket: bytes, cursor: str, partial: bool, wait_ms: int) -> Command:
+    """Build a KV.CHANGES command that returns when a change follows `cursor`, or after `wait_ms`."""
+    arguments = (b"KV.CHANGES", bucket, b"WAIT", b"%d" % wait_ms, *[b"PARTIAL"] * partial)
+    return Command(
+        "KV.CHANGES", listing_head(arguments, 1, [(b"CURSOR", cursor.encode())]), list, Safety.READ, timed=True
+    )
+
+
 def unrepeated(rows: list[Any], repeats: Repeats) -> list[Any]:
     """Return the changes in `rows`, without those whose state the reader has already received."""
     return [
