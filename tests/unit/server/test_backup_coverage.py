@@ -89,7 +89,7 @@ def test_a_part_notes_that_its_node_was_receiving_hints() -> None:
     parts = [_Written("", IDS[0], node, regional=False) for node in cluster.nodes.values()]
     assert [part.receives_hints for part in parts] == [True, False, False, False]
     cluster.world.run(10_000)
-    assert not _Written("", IDS[0], cluster.nodes[1]).receives_hints
+    assert not _Written("", IDS[0], cluster.nodes[1], regional=False).receives_hints
 
 
 def test_the_nodes_of_one_region_have_all_that_it_acknowledged() -> None:
