@@ -26,9 +26,9 @@ from quorate.net.address import without_passwords
 
 GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Run nodes": {
-        "up": ("nodes.up", "Run a whole cluster on this machine."),
+        "up": ("nodes.local_cluster", "Run a whole cluster on this machine."),
         "start": ("nodes.start", "Run one node, or all workers of one host."),
-        "doctor": ("nodes.doctor", "Check that this host is fit to run a node."),
+        "doctor": ("nodes.start", "Check that this host is fit to run a node."),
     },
     "Read and write data": {
         "put": ("data.values", "Store a value."),
@@ -45,7 +45,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Inspect the cluster": {
         "status": ("inspection.status", "Show the state of every node, and warnings."),
         "members": ("inspection.members", "List members and nodes that are waiting to join."),
-        "ring": ("inspection.ring", "Show each node's share of the ring."),
+        "ring": ("inspection.members", "Show each node's share of the ring."),
         "where": ("inspection.status", "Show the replicas of a key, and what each has stored."),
         "top": ("inspection.top", "Show hot keys, large keys and slow commands."),
         "hints": ("inspection.hints", "Show the writes that are stored for unreachable nodes."),

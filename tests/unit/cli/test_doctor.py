@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.cli.nodes.doctor import _print
+from quorate.cli.nodes.start import _print
 
 
 def test_a_space_follows_the_name_of_each_check(capsys: pytest.CaptureFixture[str]) -> None:

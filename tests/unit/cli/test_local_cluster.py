@@ -9,9 +9,16 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.errors import StartupError
-from quorate.cli.nodes.local_cluster import NODES_MAX, PROCESSES_MAX, _members, _refuse_orphans, base_port, plan_cluster
+from quorate.cli.nodes.local_cluster import (
+    NODES_MAX,
+    PROCESSES_MAX,
+    _members,
+    _refuse_orphans,
+    _suggestions,
+    base_port,
+    plan_cluster,
+)
 from quorate.cli.nodes.supervisor import RunOptions, Supervisor
-from quorate.cli.nodes.up import _suggestions
 from quorate.node.membership.metadata import of_value
 from quorate.server.cluster.cluster_file import write_cluster_file
 from quorate.server.cluster.identity import establish, identify

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from quorate.cli.data.bucket import property_texts
-from quorate.cli.inspection.ring import print_ring
+from quorate.cli.inspection.members import print_ring
 from quorate.cli.inspection.staleness import print_staleness
 from quorate.cli.inspection.status import print_replicas
 from quorate.cli.output.regions import column, print_regions, regions_behind

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.cli.common.options import LocalPath
 from quorate.cli.common.s3 import PathOrS3
-from quorate.cli.import_export.export_files import written
+from quorate.cli.import_export.exporter import written
 from quorate.cli.main import COMMANDS, cli, run
 
 

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from quorate.base.limits import CALL_WAITING_MAX_MS
-from quorate.client.connections import call_queue as module
-from quorate.client.connections.call_queue import CLOSED, FULL, CallQueue
+from quorate.client.connections import streams as module
+from quorate.client.connections.streams import CLOSED, FULL, CallQueue
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ import click
 import pytest
 
 from quorate.base.errors import CallerError, StartupError
+from quorate.cli.nodes.local_cluster import up_command
 from quorate.cli.nodes.start import start_command
-from quorate.cli.nodes.up import up_command
 from quorate.server.configuration import (
     NodeConfiguration,
     check_advertised,

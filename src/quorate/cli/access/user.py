@@ -18,7 +18,7 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable
 from quorate.base.saved_text import saved_text
-from quorate.cli.common.options import LocalPath
+from quorate.cli.common.options import LocalPath, stacked
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document
 from quorate.node.users.users import SALT_BYTES, UserChange, check_password, hash_random, hash_slowly
@@ -28,12 +28,10 @@ GENERATED_BYTES: Final = 32
 NEW_PASSWORD: Final = "QUORATE_NEW_PASSWORD"
 
 
-def new_password_options(function: Any) -> Any:
-    """Add the options that supply a new password. Without them, the command generates one."""
-    function = click.option(
-        "--password-file", type=LocalPath(), help="Read the new password from the first line of a file."
-    )(function)
-    return click.option("--ask", is_flag=True, help="Ask for the new password.")(function)
+new_password_options = stacked(
+    click.option("--ask", is_flag=True, help="Ask for the new password."),
+    click.option("--password-file", type=LocalPath(), help="Read the new password from the first line of a file."),
+)
 
 
 @click.group(
@@ -144,11 +142,8 @@ def access_key_command(name: str, cluster: Cluster, as_json: bool) -> None:
     Each password has its own key, which is valid as long as the password. This shows the key of the newest one.
     `quorate secret rotate` replaces all keys.
     """
-    show_document(cluster.document("KV.USER", "ACCESSKEY", name), as_json, _print_access_key)
-
-
-def _print_access_key(document: dict[str, Any]) -> None:
-    click.echo(f"AWS_ACCESS_KEY_ID={document['access_key_id']}\nAWS_SECRET_ACCESS_KEY={document['secret_access_key']}")
+    lines = "AWS_ACCESS_KEY_ID={access_key_id}\nAWS_SECRET_ACCESS_KEY={secret_access_key}"
+    show_document(cluster.document("KV.USER", "ACCESSKEY", name), as_json, lambda key: click.echo(lines.format(**key)))
 
 
 @user_command.command("delete", epilog="\b\nExample:\n  quorate user delete shop")

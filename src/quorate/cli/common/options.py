@@ -7,6 +7,7 @@ import re
 import sys
 from collections.abc import Callable
 from decimal import Decimal
+from functools import reduce
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -28,28 +29,42 @@ _TERM: Final = r"([0-9]{1,12}(?:\.[0-9]{1,6})?)([smhdw])"
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")
 
 
-def cluster_password_option(function: F) -> F:
-    """Add --password to a command that starts nodes. It sets the password of the user `default`."""
-
-    def checked(context: click.Context, parameter: click.Parameter, password: str | None) -> str | None:
-        user = os.environ.get("QUORATE_USER") or DEFAULT_USER
-        source = context.get_parameter_source("password")
-        if password and user != DEFAULT_USER and source is click.core.ParameterSource.ENVIRONMENT:
-            # Refuse another user's password here, or it would become the password of `default`, who has every right.
-            raise CallerError(
-                f"QUORATE_PASSWORD is the password of {user}, as QUORATE_USER says, and not the cluster's. "
-                "Unset QUORATE_USER, or both"
-            )
-        return password
-
-    return click.option(
-        "--password",
-        envvar="QUORATE_PASSWORD",
-        callback=checked,
-        help="Password for clients; stored with the cluster.  [env: QUORATE_PASSWORD]",
-    )(function)
+def stacked(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
+    """Combine `decorators` into one, as if they stood above a function in this order."""
+    return lambda function: reduce(lambda inner, decorate: decorate(inner), reversed(decorators), function)
 
 
+def _password_of_default(context: click.Context, parameter: click.Parameter, password: str | None) -> str | None:
+    user = os.environ.get("QUORATE_USER") or DEFAULT_USER
+    source = context.get_parameter_source("password")
+    if password and user != DEFAULT_USER and source is click.core.ParameterSource.ENVIRONMENT:
+        # Refuse another user's password here, or it would become the password of `default`, who has every right.
+        raise CallerError(
+            f"QUORATE_PASSWORD is the password of {user}, as QUORATE_USER says, and not the cluster's. "
+            "Unset QUORATE_USER, or both"
+        )
+    return password
+
+
+cluster_password_option = click.option(
+    "--password",
+    envvar="QUORATE_PASSWORD",
+    callback=_password_of_default,
+    help="Password for clients; stored with the cluster.  [env: QUORATE_PASSWORD]",
+)
+new_cluster_options = stacked(
+    click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]"),
+    click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]"),
+    click.option(
+        "--conflicts", type=click.Choice(["siblings", "lww", "none"]),
+        help="Default kind of bucket in a new cluster.  [default: siblings]",
+    ),
+    click.option(
+        "--as-redis", is_flag=True, default=None,
+        help="Look like one Redis server. In a new cluster, locks, lists and scripts then work in every bucket, and "
+        "every request needs a majority of its replicas.",
+    ),
+)  # fmt: skip
 timeout_option = click.option(
     "--timeout-ms",
     type=click.IntRange(1, REQUEST_TIMEOUT_MAX_MS),
@@ -149,18 +164,19 @@ even_if_running_option = click.option(
 )
 
 
-def remedy_options(function: F) -> F:
-    """Add the options with which an operator accepts a risk of removing nodes (the fields of `Remedy`)."""
-    function = click.option(
-        "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could remain half-applied."
-    )(function)
-    return click.option(
+remedy_options = stacked(
+    click.option(
         "--delete-bucket",
         "delete_buckets",
         multiple=True,
         metavar="BUCKET",
         help="Delete all keys of BUCKET, in which transactions could remain half-applied. Repeatable.",
-    )(function)
+    ),
+    click.option(
+        "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could remain half-applied."
+    ),
+)
+"""The options with which an operator accepts a risk of removing nodes (the fields of `Remedy`)."""
 
 
 def check_answerable(yes: bool, as_json: bool) -> None:

@@ -53,14 +53,11 @@ class ClusterAccess:
 
     async def __aenter__(self) -> ClusterAccess:
         await self.calls.start()
+        self.cluster_id = self.calls.cluster_id
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.calls.close()
-
-    @property
-    def cluster_id(self) -> str:
-        return self.calls.cluster_id
 
     def bucket(self, name: bytes) -> Bucket:
         return Bucket(self.calls, name, None)
@@ -85,7 +82,7 @@ def _extended(command: Command, *arguments: bytes) -> Command:
 
 
 class BucketSource:
-    """Reads a bucket for an export. Implements `exporter.Source`."""
+    """Reads a bucket for an export."""
 
     def __init__(self, access: ClusterAccess, bucket: bytes) -> None:
         self._access = access
@@ -107,7 +104,7 @@ class BucketSource:
 
 
 class BucketSink:
-    """Writes an import's rows to a bucket, or to its `staged` epoch. Implements `importer.Sink`."""
+    """Writes an import's rows to a bucket, or to its `staged` epoch."""
 
     def __init__(self, access: ClusterAccess, bucket: bytes, staged: int = 0) -> None:
         self._staged = staged
@@ -115,8 +112,11 @@ class BucketSink:
         self._bucket = bucket
 
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
-        """Store one value, as `importer.Sink.put` describes. Raises `CallerError`, `Unavailable` or
-        `OutcomeUnknown`."""
+        """Store `value`, and return the new context. It replaces what `context` covers, or everything if that is None.
+
+        A repeat with the same `operation` counts as the same write, and `age_ms` is the time since its first attempt. A
+        later part of a collection is added to the key, and has the first part's context or an empty one.
+        """
         with old_nodes_refused():
             if not value.members_before:
                 return await self._put(key, value, operation, context, age_ms)

@@ -252,11 +252,7 @@ def _print(document: dict[str, Any]) -> None:
 def property_texts(document: Mapping[str, Any]) -> list[str]:
     """Format the properties in `document` as `bucket set` takes them: ["n=3", "w=each"]."""
     found = {name: value for name, value in document.items() if name in _PROPERTIES}
+    found |= {name: str(value).lower() for name, value in found.items() if isinstance(value, bool)}
     if document.get("every_region"):
         found["w"] = EACH
-    return [f"{name}={shown_value(value)}" for name, value in found.items() if value is not None]
-
-
-def shown_value(value: Any) -> str:
-    """Format a property's value as `bucket set` takes it."""
-    return str(value).lower() if isinstance(value, bool) else str(value)
+    return [f"{name}={text}" for name, text in found.items() if text is not None]

@@ -8,7 +8,8 @@ import secrets
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import count, islice
 from pathlib import Path
@@ -40,7 +41,7 @@ from quorate.node.buckets.table_names import BUCKET_PREFIX
 
 VERIFIED_TOGETHER = 2_048
 UNCHANGED = "The bucket is unchanged"
-OpenFile = Callable[[Path], AbstractContextManager[tuple[Rows, int]]]
+_LOADED = "loaded {rows} rows into {bucket} in {seconds} s"
 COLLECTION_TYPES: Final = "application/vnd.quorate."
 VALUE_BYTES_MAX: Final = 64 * KIB
 PUT_KEYS_MAX: Final = 100_000
@@ -88,11 +89,11 @@ def load_command(
     """
     name, began = bucket_bytes(bucket), time.monotonic()
 
-    async def load(staged: int, open_file: OpenFile) -> int:
+    async def load(staged: int, opener: _Opener) -> int:
         patience = Patience(patience_s)
         async with ClusterAccess(*cluster, patience.attempt_ms) as access:
             sink, blocks = BucketSink(access, name, staged), LoadBlocks(access, name, staged, patience)
-            loader = _Loader(sink, blocks, patience, concurrency, key_field, open_file)
+            loader = _Loader(sink, blocks, patience, concurrency, opener)
             count = sum([await loader.store(file) for file in files])
             if not (count or allow_empty):
                 raise CallerError(f"the files have no rows. {UNCHANGED}. To empty it, add --allow-empty")
@@ -101,25 +102,21 @@ def load_command(
 
     table = TableTarget(name, cluster) if name.startswith(BUCKET_PREFIX) else None
     with ExitStack() as pipes, replacing(name, cluster, force) as staged:
-        rows = asyncio.run(load(staged, _Opener(table, key_field, layout, pipes).rows))
+        rows = asyncio.run(load(staged, _Opener(table, key_field, layout, pipes)))
         renew_streams([name], cluster, staged)
     document = {"bucket": bucket, "rows": rows, "generation": staged, "seconds": round(time.monotonic() - began, 1)}
-    show_document(document, as_json, _print)
+    show_document(document, as_json, lambda shown: click.echo(_LOADED.format(**shown)))
 
 
-def _print(document: dict[str, Any]) -> None:
-    click.echo(f"loaded {document['rows']} rows into {document['bucket']} in {document['seconds']} s")
-
-
+@dataclass
 class _Opener:
     """Opens each file twice, to store it and to verify it. A pipe is copied to a temporary file, which stays open."""
 
-    def __init__(self, table: TableTarget | None, key_field: str | None, layout: Layout, pipes: ExitStack) -> None:
-        self._table = table
-        self._key_field = key_field
-        self._layout = layout
-        self._pipes = pipes
-        self._copies: dict[Path, BinaryIO] = {}
+    table: TableTarget | None
+    key_field: str | None
+    layout: Layout
+    pipes: ExitStack
+    _copies: dict[Path, BinaryIO] = field(default_factory=dict)
 
     @contextmanager
     def rows(self, file: Path) -> Iterator[tuple[Rows, int]]:
@@ -127,46 +124,37 @@ class _Opener:
         with ExitStack() as stack:
             try:
                 if file != STDIN and file.is_file():
-                    source = stack.enter_context(open_saved(file, self._layout))
+                    source = stack.enter_context(open_saved(file, self.layout))
                 elif file in self._copies:
                     source = self._copies[file]
                 else:
-                    source = self._copies[file] = self._pipes.enter_context(open_saved(file, self._layout))
-                if self._table is None:
-                    rows = open_any_rows(file, source, self._key_field, self._layout)
+                    source = self._copies[file] = self.pipes.enter_context(open_saved(file, self.layout))
+                if self.table is None:
+                    rows = open_any_rows(file, source, self.key_field, self.layout)
                 else:
-                    rows = self._table.rows_to_load(file, source, self._key_field)
+                    rows = self.table.rows_to_load(file, source, self.key_field)
                 announce_trimming(rows)
             except CallerError as error:
                 raise CallerError(f"{error}. {UNCHANGED}") from None
             yield rows, size_of(source)
 
 
+@dataclass
 class _Loader:
-    def __init__(
-        self,
-        sink: BucketSink,
-        blocks: LoadBlocks,
-        patience: Patience,
-        concurrency: int,
-        key_field: str | None,
-        open_file: OpenFile,
-    ) -> None:
-        self._sink = sink
-        self._blocks = blocks
-        self._patience = patience
-        self._concurrency = concurrency
-        self._key_field = key_field
-        self._rows = open_file
+    sink: BucketSink
+    blocks: LoadBlocks
+    patience: Patience
+    concurrency: int
+    opener: _Opener
 
     async def store(self, file: Path) -> int:
         """Store the rows of `file`, and return their number. Raises `CallerError` if any row cannot be stored."""
         with (
-            self._rows(file) as (rows, size),
+            self.opener.rows(file) as (rows, size),
             tempfile.TemporaryDirectory() as folder,
             progress_bar(size) as bar,
         ):
-            wanted = Progress("", self._key_field, "load", rows.offset, rows.line)
+            wanted = Progress("", self.opener.key_field, "load", rows.offset, rows.line)
             journal = Journal.open(Path(folder, "journal"), Path(folder, "rejects"), wanted)
 
             def on_progress(progress: Progress) -> None:
@@ -175,15 +163,15 @@ class _Loader:
                     raise CallerError(f"{file}, line {first['line']}: {first['reason']}. {UNCHANGED}")
                 bar(progress.offset, f"{file.name}: {progress.imported} rows")
 
-            in_bulk = self._blocks.store
-            await Importer(rows, self._sink, journal, self._patience, self._concurrency, on_progress, in_bulk).run()
+            in_bulk = self.blocks.store
+            await Importer(rows, self.sink, journal, self.patience, self.concurrency, on_progress, in_bulk).run()
             return journal.progress.imported
 
     async def verify(self, files: tuple[Path, ...]) -> None:
         """Raise `CallerError` unless each key holds the value of its last row in `files`."""
         differing: dict[bytes, str] = {}
         for file in files:
-            with self._rows(file) as (rows, size), progress_bar(size) as bar:
+            with self.opener.rows(file) as (rows, size), progress_bar(size) as bar:
                 for batch in _batches(rows):
                     lines = await self._differing_lines(batch)
                     for row in batch:
@@ -196,14 +184,14 @@ class _Loader:
             raise CallerError(f"{len(differing)} rows could not be read back; the first is {first}. {UNCHANGED}")
 
     async def _differing_lines(self, batch: list[Row]) -> set[int]:
-        remaining, lines = iter(await self._blocks.unconfirmed(batch)), set[int]()
-        while rows := list(islice(remaining, self._concurrency)):
+        remaining, lines = iter(await self.blocks.unconfirmed(batch)), set[int]()
+        while rows := list(islice(remaining, self.concurrency)):
             found = await asyncio.gather(*map(self._is_stored, rows))
             lines.update(row.line for row, is_stored in zip(rows, found, strict=True) if not is_stored)
         return lines
 
     async def _is_stored(self, row: Row) -> bool:
-        found = await self._patience.call(partial(self._sink.values, row.key))
+        found = await self.patience.call(partial(self.sink.values, row.key))
         now_ms = time.time() * 1000
         live = [value for value in row.values if not value.expires_ms or value.expires_ms > now_ms]
         # The cluster may encode a collection differently, and some buckets keep only one of several siblings.

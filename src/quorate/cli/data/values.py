@@ -92,17 +92,11 @@ def put_command(
     if (value is None) == (source is None):
         raise click.UsageError("give either a VALUE or --file")
     body = _read(source) if source is not None else (value or "").encode("utf-8", "surrogateescape")
-    arguments: list[bytes | str | int] = ["KV.PUT", _name(bucket, key), body]
-    _add(arguments, "CTX", context)
-    _add(arguments, "IF", "ABSENT" if if_absent else if_context)
-    _add(arguments, "W", w)
-    _add(arguments, "TTL", ttl)
-    _add(arguments, "TYPE", content_type or _guess_type(body, source))
-    _add(arguments, "TIMEOUT", timeout_ms)
-    if strict:
-        arguments.append("STRICT")
+    name, condition = _name(bucket, key), "ABSENT" if if_absent else if_context
+    content_type = content_type or _guess_type(body, source)
+    options = _given(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
-        reply = link.command(*arguments, write=True)
+        reply = link.command("KV.PUT", name, body, *options, *["STRICT"] * strict, write=True)
     _print_context(reply, bucket, key, as_json)
 
 
@@ -175,12 +169,7 @@ def delete_command(
             context, rows = _get(link, name, None, timeout_ms)
             if not rows:
                 raise NotFound(f"{bucket}/{key} holds no value")
-        arguments: list[bytes | str | int] = ["KV.DEL", name]
-        _add(arguments, "CTX", context)
-        _add(arguments, "IF", if_context)
-        _add(arguments, "W", w)
-        _add(arguments, "TIMEOUT", timeout_ms)
-        reply = link.command(*arguments, write=True)
+        reply = link.command("KV.DEL", name, *_given(CTX=context, IF=if_context, W=w, TIMEOUT=timeout_ms), write=True)
     _print_context(reply, bucket, key, as_json)
 
 
@@ -213,8 +202,7 @@ def keys_command(
 
     They are in no particular order, unless --prefix contains a {tag}.
     """
-    listing = _listing(bucket_bytes(bucket), prefix, start, stop, reverse)
-    _add(listing, "TIMEOUT", timeout_ms)
+    listing = _listing(bucket_bytes(bucket), prefix, start, stop, reverse) + _given(TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
         for page, _ in link.pages(listing, limit):
             keys = [split_name(key)[1] for key in page] if listing[0] == "KV.RANGE" else page
@@ -224,30 +212,22 @@ def keys_command(
 def _listing(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -> list[bytes | str | int]:
     """Build the request that lists the keys with `prefix`, or those in the range from `start` to `stop`."""
     begin, first, last = [text.encode("utf-8", "surrogateescape") for text in (prefix, start, stop)]
-    arguments: list[bytes | str | int] = ["KV.KEYS", bucket]
-    if first or last or reverse:
-        check_tag(bucket, begin)
-        arguments = ["KV.RANGE", canonical_name(bucket, begin), *(["REV"] if reverse else [])]
-        _add(arguments, "FROM", first or None)
-        _add(arguments, "TO", last or None)
-    else:
-        _add(arguments, "PREFIX", begin or None)
-    return arguments
+    if not (first or last or reverse):
+        return ["KV.KEYS", bucket, *_given(PREFIX=begin or None)]
+    check_tag(bucket, begin)
+    return ["KV.RANGE", canonical_name(bucket, begin), *["REV"] * reverse, *_given(FROM=first or None, TO=last or None)]
 
 
 def _get(link: Link, name: bytes, r: int | None, timeout_ms: int | None) -> tuple[str, list[list[Any]]]:
     """Read a key, and return its context and one row for each sibling, as `sibling_fields` takes them."""
-    # With this option, every node returns rows of the same shape, whatever its `kv_get_elements` setting.
-    arguments: list[bytes | str | int] = ["KV.GET", name, "LIFETIMES"]
-    _add(arguments, "R", r)
-    _add(arguments, "TIMEOUT", timeout_ms)
-    context, rows, *_ = link.command(*arguments)
+    # With LIFETIMES, every node returns rows of the same shape, whatever its `kv_get_elements` setting.
+    context, rows, *_ = link.command("KV.GET", name, "LIFETIMES", *_given(R=r, TIMEOUT=timeout_ms))
     return context.decode(), rows
 
 
-def _add(arguments: list[bytes | str | int], option: str, value: bytes | str | int | None) -> None:
-    if value is not None:
-        arguments += [option, value]
+def _given(**options: bytes | str | int | None) -> list[bytes | str | int]:
+    """Return the name and value of each option that is not None."""
+    return [word for name, value in options.items() if value is not None for word in (name, value)]
 
 
 def _bucket_and_key(bucket: str, key: str | None) -> tuple[str, str]:

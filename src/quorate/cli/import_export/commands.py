@@ -26,16 +26,29 @@ from quorate.cli.common.s3 import PathOrS3, downloaded, size_or_none, uploaded
 from quorate.cli.connections.bulk_client import BucketSink, BucketSource, ClusterAccess
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import ERROR, OK, NotFound
-from quorate.cli.import_export import export_files
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_export import open_items
 from quorate.cli.import_export.export_format import marked
-from quorate.cli.import_export.exporter import Exporter, WholeExport, can_split_transactions
+from quorate.cli.import_export.exporter import (
+    Exporter,
+    WholeExport,
+    can_split_transactions,
+    is_stream,
+    spooled,
+    written,
+)
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
-from quorate.cli.import_export.journal import Journal, Progress, fingerprint
+from quorate.cli.import_export.journal import (
+    REJECTS_SHOWN_MAX,
+    Journal,
+    Progress,
+    RedisTls,
+    Settings,
+    check_own_files,
+    fingerprint,
+)
 from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
 from quorate.cli.import_export.saved_files import STDIN, files_read, layout_options, open_saved, size_of
-from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, RedisTls, Settings, check_own_files
 from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar
 from quorate.node.buckets.table_names import BUCKET_PREFIX
@@ -258,9 +271,8 @@ def export_command(
     access = partial(ClusterAccess, *cluster, patience.attempt_ms)
     file = None if isinstance(file, Path) and names_stdout(file) else file
     local = uploaded(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
-    with local as path, export_files.written(path) as out:
-        is_stream = export_files.is_stream(path)
-        count = asyncio.run(_export(access, name, out, is_stream, accepts_partial, concurrency, patience))
+    with local as path, written(path) as out:
+        count = asyncio.run(_export(access, name, out, is_stream(path), accepts_partial, concurrency, patience))
         if not (count or allow_empty):
             with cluster.link() as link:
                 _check_empty_export(link, name, file)
@@ -280,7 +292,7 @@ def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | No
     if isinstance(file, ObjectStore):
         replaces = bool(size_or_none(file, ""))
     else:
-        replaces = file is not None and not export_files.is_stream(file) and file.exists() and file.stat().st_size > 0
+        replaces = file is not None and not is_stream(file) and file.exists() and file.stat().st_size > 0
     if replaces:
         raise NotFound(f"nothing was exported: {problem}. To replace {file} with an empty export, add --allow-empty")
     click.echo(f"warning: {problem}", err=True)
@@ -290,7 +302,7 @@ async def _export(
     connect: Callable[[], ClusterAccess],
     name: bytes,
     out: BinaryIO,
-    is_stream: bool,
+    to_stream: bool,
     accepts_partial: bool,
     concurrency: int,
     patience: Patience,
@@ -310,7 +322,7 @@ async def _export(
         properties = await patience.call(access.bucket(name).properties)
         has_ttl = bool(properties["ttl"])
         if not accepts_partial and can_split_transactions(properties):
-            with export_files.spooled(write) if is_stream else contextlib.nullcontext(out) as file:
+            with spooled(write) if to_stream else contextlib.nullcontext(out) as file:
                 count = await WholeExport(access, name, file, patience, on_page, has_ttl).run()
         else:
             exporter = Exporter(BucketSource(access, name), patience, concurrency, on_page)

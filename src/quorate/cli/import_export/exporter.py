@@ -7,22 +7,29 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
+import sys
+import tempfile
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, BinaryIO, Final, Protocol
+from pathlib import Path
+from typing import Any, BinaryIO, Final
 
 from msgspec.structs import replace
 
+from quorate._platform import names_descriptor, sync_file
 from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.retry import Patience
-from quorate.cli.connections.bulk_client import ClusterAccess, old_nodes_refused
+from quorate.cli.connections.bulk_client import BucketSource, ClusterAccess, old_nodes_refused
 from quorate.cli.connections.link import Link
-from quorate.cli.import_export.export_format import Value, marked, read_value, write_line
+from quorate.cli.import_export.export_format import marked, read_value, write_line
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
 from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE
+from quorate.server.directory.json_files import reason
 
 ACCEPT: Final = "add --accept-partial-transactions"
 _SNAPSHOTS_MAX: Final = 10
@@ -55,15 +62,6 @@ async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]
             return
 
 
-class Source(Protocol):
-    async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]: ...
-
-    async def get(self, key: str) -> list[Value]: ...
-
-    async def part(self, key: bytes, cursor: bytes) -> list[Any]:
-        """Read the part of a large collection that begins at `cursor`, as KV.GETPART does."""
-
-
 class Exporter:
     """Exports all keys of `source`, with at most `concurrency` values in memory.
 
@@ -72,7 +70,7 @@ class Exporter:
 
     def __init__(
         self,
-        source: Source,
+        source: BucketSource,
         patience: Patience,
         concurrency: int = CONCURRENCY_DEFAULT,
         on_page: Callable[[int], None] = lambda count: None,
@@ -243,3 +241,58 @@ class WholeExport:
         if self._link is not None:
             self._link.close()
             self._link = None
+
+
+def is_stream(path: Path | None) -> bool:
+    """True for stdout (None), pipes and devices, which can be neither rewound nor replaced."""
+    return path is None or (os.path.exists(path) and (names_descriptor(path) or not path.is_file()))  # noqa: PTH110
+
+
+@contextlib.contextmanager
+def written(path: Path | None) -> Iterator[BinaryIO]:
+    """Yield a stream, or a private temporary file that is renamed to `path` at the end. Raises `CallerError`."""
+    try:
+        if path is None:
+            yield sys.stdout.buffer
+            sys.stdout.buffer.flush()
+        else:
+            with path.open("ab") if is_stream(path) else _replacing(Path(os.path.realpath(path))) as file:
+                yield file
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise CallerError(f"cannot write {path or 'the export'}: {reason(error)}") from None
+
+
+@contextlib.contextmanager
+def _replacing(path: Path) -> Iterator[BinaryIO]:
+    partial = path.with_name(path.name + ".partial")
+    try:
+        partial.unlink(missing_ok=True)
+        partial.touch(mode=0o600, exist_ok=False)
+        with partial.open("wb") as file:
+            yield file
+            file.flush()
+            # Sync before the rename, or a power cut could lose both this export and the previous one.
+            sync_file(file.fileno())
+        partial.replace(path)
+    finally:
+        partial.unlink(missing_ok=True)
+
+
+@contextlib.contextmanager
+def spooled(write: Callable[[bytes], None]) -> Iterator[BinaryIO]:
+    """Yield a temporary file, and pass its lines to `write` once the block has succeeded."""
+    with contextlib.ExitStack() as stack:
+        try:
+            file = stack.enter_context(tempfile.TemporaryFile())
+            yield file
+            file.seek(0)
+        except OSError as error:
+            with contextlib.suppress(OSError):  # Closing the file retries the buffered write, which may fail again.
+                stack.close()
+            raise CallerError(
+                f"cannot write to the temporary folder: {reason(error)}. Set TMPDIR, or name a FILE"
+            ) from None
+        for line in file:
+            write(line)

@@ -20,13 +20,13 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import Protocol
 
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown
 from quorate.base.limits import MIB, VALUE_BYTES_MAX_DEFAULT
 from quorate.cli.common.retry import Patience
+from quorate.cli.connections.bulk_client import BucketSink
 from quorate.cli.import_export.export_format import Value, halves
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
@@ -58,29 +58,13 @@ class _InDoubt(Exception):
     """The cluster cannot tell whether a row was stored."""
 
 
-class Sink(Protocol):
-    async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
-        """Store `value`, and return the new context. It replaces what `context` covers, or everything if that is None.
-
-        A repeat with the same `operation` counts as the same write, and `age_ms` is the time since its first attempt. A
-        later part of a collection is added to the key, and has the first part's context or an empty one. Raises
-        `QuorateError`.
-        """
-
-    async def ttl_ms(self) -> int:
-        """Return the bucket's `ttl` in milliseconds, or 0 if it has none. Raises `QuorateError`."""
-
-    async def exists(self, key: bytes) -> bool:
-        """True if `key` holds a value. Raises `QuorateError`."""
-
-
 class Importer:
     """Stores `rows` in `sink`, and records the progress in `journal`."""
 
     def __init__(
         self,
         rows: Rows,
-        sink: Sink,
+        sink: BucketSink,
         journal: Journal,
         patience: Patience,
         concurrency: int = CONCURRENCY_DEFAULT,

@@ -10,19 +10,23 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
+from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
 import msgspec
 
 from quorate._platform import sync_file
 from quorate.base.errors import CallerError, StartupError
+from quorate.cli.common.options import is_same_file
+from quorate.cli.connections.link import Cluster
 from quorate.cli.import_export.rows import Rejected
 from quorate.server.directory.json_files import Kind, failing_as, read_as, write_document
 
 _FINGERPRINT_BYTES = 64 * 1024
 RESTART = "start over with --restart"
+REJECTS_SHOWN_MAX = 10
 
 
 class FirstPart(msgspec.Struct, frozen=True, gc=False):
@@ -155,3 +159,37 @@ def fingerprint(source: BinaryIO, format_1: bool = False) -> str:
     head = source.read(_FINGERPRINT_BYTES)
     source.seek(position)
     return hashlib.blake2b(head if format_1 else b"%d:%b" % (length, head), digest_size=16).hexdigest()
+
+
+class Settings(NamedTuple):
+    cluster: Cluster
+    concurrency: int
+    patience_s: float
+    restart: bool
+    journal_path: Path | None
+    rejects_path: Path | None
+
+    def beside(self, file: Path) -> Settings:
+        """Return these settings with the default paths of the journal and the report, which are named after `file`."""
+        return self._replace(
+            journal_path=self.journal_path or file.with_name(file.name + ".quorate-import"),
+            rejects_path=self.rejects_path or file.with_name(file.name + ".rejects.jsonl"),
+        )
+
+
+class RedisTls(NamedTuple):
+    """The certificate and key files for connecting to a Redis with TLS."""
+
+    ca: Path | None = None
+    certificate: Path | None = None
+    key: Path | None = None
+
+
+def check_own_files(journal: Path, rejects: Path, sources: Iterable[Path]) -> None:
+    """Raises `CallerError` if the files that an import overwrites are each other, or a file that it reads."""
+    if is_same_file(journal, rejects):
+        raise CallerError("--journal and --rejects name the same file. Give each its own")
+    for source in sources:
+        for option, path in (("--journal", journal), ("--rejects", rejects)):
+            if is_same_file(path, source):
+                raise CallerError(f"{option} would overwrite {path}, which the import reads. Name another file")

@@ -20,11 +20,11 @@ import msgspec
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.cli.common.options import (
-    F,
     check_answerable,
     confirm,
     even_if_running_option,
     remedy_options,
+    stacked,
     yes_option,
 )
 from quorate.cli.connections import cluster_link
@@ -42,19 +42,22 @@ CHANGE_SEEN_WITHIN_S = 3.0
 FLOWS_SHOWN_MAX = 20
 
 
-def _change_options(function: F) -> F:
-    function = yes_option(node_options(function))
-    return click.option("--plan-only", is_flag=True, help="Show the plan without starting it.")(function)
+_change_options = stacked(
+    click.option("--plan-only", is_flag=True, help="Show the plan without starting it."),
+    yes_option,
+    node_options,
+)
 
 
-def _stopped_options(function: F) -> F:
-    """Add --stopped and the options that accept its risks."""
-    function = even_if_running_option(remedy_options(function))
-    return click.option(
+_stopped_options = stacked(
+    click.option(
         "--stopped",
         is_flag=True,
         help="NODE will not come back: do not wait for it, and give up writes that only it has.",
-    )(function)
+    ),
+    even_if_running_option,
+    remedy_options,
+)
 
 
 _region_option = click.option("--region", help="Instead of NODE: all nodes in this region.")

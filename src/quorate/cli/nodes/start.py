@@ -1,17 +1,23 @@
-"""`start`: run one node, or the workers of one host, in the foreground."""
+"""`start` runs one node or the workers of one host, in the foreground. `doctor` checks a host for that."""
 
 from __future__ import annotations
 
+import json
 import os
+import shutil
+import sys
 from pathlib import Path
 from typing import Any
 
 import click
 
 from quorate.base.limits import WORKERS_MAX
-from quorate.cli.common.options import Duration, LocalPath, cluster_password_option
+from quorate.cli.common.options import Duration, LocalPath, cluster_password_option, json_option, new_cluster_options
+from quorate.cli.exit_codes import ERROR, OK
 from quorate.server.configuration import NodeConfiguration, load_configuration
 from quorate.server.directory.data_directory import WORKERS_FILE
+
+_COLOURS = {"ok": "green", "warning": "yellow", "problem": "red"}
 
 
 @click.command(
@@ -70,18 +76,8 @@ from quorate.server.directory.data_directory import WORKERS_FILE
 @click.option("--tls-key", metavar="FILE", help="Key of the certificate, if it is in another file.")
 @click.option("--tls-client-ca", metavar="FILE", help="Accept clients with a certificate from this CA only.")
 @click.option("--tls-optional", is_flag=True, default=None, help="Accept clients without TLS, too.")
-@click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]")
-@click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]")
+@new_cluster_options
 @click.option("--grace", "grace_s", type=Duration(), help="Time that a new cluster keeps tombstones.")
-@click.option(
-    "--conflicts", type=click.Choice(["siblings", "lww", "none"]),
-    help="Default kind of bucket in a new cluster.  [default: siblings]",
-)  # fmt: skip
-@click.option(
-    "--as-redis", is_flag=True, default=None,
-    help="Look like one Redis server. In a new cluster, locks, lists and scripts then work in every bucket, and every "
-    "request needs a majority of its replicas.",
-)  # fmt: skip
 @click.option("--log-format", type=click.Choice(["text", "json"]), help="How log lines are written.  [default: text]")
 @click.option(
     "--log-level",
@@ -135,3 +131,41 @@ def configuration_of(config: Path | None, flags: dict[str, Any]) -> NodeConfigur
     # The secret has no flag, because other users of the machine can read command lines.
     flags["secret"] = os.environ.get("QUORATE_SECRET") or None
     return load_configuration(config, flags)
+
+
+@click.command(
+    "doctor",
+    epilog="\b\nExamples:\n  quorate doctor --config n4.toml\n"
+    "  quorate doctor --name n4 --data /srv/n4 --cluster cluster.json --join 10.0.0.1:7601",
+)
+@json_option
+def doctor_command(config: Path | None, as_json: bool, **flags: Any) -> int:
+    """Check this host for a node that you will start on it, or that runs there.
+
+    Pass the options of its `quorate start`. The command checks the software, open files, memory, disk, ports, names,
+    the other nodes and the clock. It starts nothing and changes nothing.
+
+    Exits with 1 if there is a problem, and with 0 if there are only warnings.
+    """
+    from quorate.server.doctor import examine  # noqa: PLC0415 - `--help` loads no engine
+
+    found = []
+    for finding in examine(configuration_of(config, flags)):
+        found.append(finding)
+        if not as_json:
+            _print(*finding)
+    if as_json:
+        click.echo(json.dumps([finding._asdict() for finding in found]))
+    return ERROR if any(finding.state == "problem" for finding in found) else OK
+
+
+def _print(check: str, state: str, text: str) -> None:
+    """Print one finding. On a terminal, a long text is wrapped and indented."""
+    label = f"{state:8} {check:11} "
+    if sys.stdout.isatty():
+        indent = " " * len(label)
+        text = click.wrap_text(text, shutil.get_terminal_size().columns, indent, indent).lstrip()
+    click.echo(click.style(label[:8], _COLOURS[state]) + label[8:] + text)
+
+
+doctor_command.params += [option for option in start_command.params if not getattr(option, "hidden", False)]

@@ -22,26 +22,15 @@ def key_line(key: bytes) -> bytes:
     return (printable_line(key).encode() if sys.stdout.isatty() else key) + b"\n"
 
 
-def value_fields(value: bytes, content_type: str) -> dict[str, Any]:
-    """Return the JSON fields of a value, as in the HTTP API: `content_type`, and either `value` or `value_base64`."""
-    fields: dict[str, Any] = {"content_type": content_type or "application/octet-stream"}
-    text = _text(value)
-    if text is None:
-        fields["value_base64"] = base64.b64encode(value).decode()
-    else:
-        fields["value"] = text
-    return fields
-
-
 def key_fields(key: bytes) -> dict[str, str]:
-    text = _text(key)
-    return {"key_base64": base64.b64encode(key).decode()} if text is None else {"key": text}
+    return _field("key", key)
 
 
 def sibling_fields(row: list[Any]) -> dict[str, Any]:
     """Return the JSON fields for one row of a KV.GET reply: value, content type, write time and expiry."""
     value, content_type, time_ms, expires_ms, *_ = row
-    fields = {**value_fields(value, content_type.decode("ascii", "replace")), "last_modified": iso_time(time_ms)}
+    kind = content_type.decode("ascii", "replace") or "application/octet-stream"
+    fields = {"content_type": kind, **_field("value", value), "last_modified": iso_time(time_ms)}
     return {**fields, "expires": iso_time(expires_ms)} if expires_ms else fields
 
 
@@ -53,8 +42,8 @@ def iso_time(unix_ms: int) -> str:
         return f"{unix_ms} ms"
 
 
-def _text(body: bytes) -> str | None:
+def _field(name: str, body: bytes) -> dict[str, str]:
     try:
-        return body.decode("utf-8")
+        return {name: body.decode("utf-8")}
     except UnicodeDecodeError:
-        return None
+        return {f"{name}_base64": base64.b64encode(body).decode()}

@@ -24,10 +24,9 @@ from quorate.base.limits import (
     PROBE_TIMEOUT_MS,
     TLS_PATIENCE_MS,
 )
-from quorate.client.connections.call_queue import CLOSED
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.opening import open_connection
-from quorate.client.connections.streams import LONG_ITERATION_MS, StreamNode, Traffic, now_ms
+from quorate.client.connections.streams import CLOSED, LONG_ITERATION_MS, StreamNode, Traffic, now_ms
 from quorate.client.policy.housekeeping import Timetable, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget

@@ -33,6 +33,11 @@ from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, F
 
 _REASONS_SHOWN: Final = 12
 """The most failure reasons that the message of an error lists."""
+_PERMANENT: Final = {
+    FailureKind.REFUSED: CallerError,
+    FailureKind.WRONG_TYPE: WrongType,
+    FailureKind.FORBIDDEN: Forbidden,
+}
 _TIMER_ERROR_MS: Final = 1
 """uvloop rounds its timers to milliseconds."""
 
@@ -173,7 +178,7 @@ class Operation(Generic[NodeT]):
         if self.remaining_ms(now_ms) > _TIMER_ERROR_MS or (node.address, failure.kind) not in self._reasons:
             self._reasons[node.address, failure.kind] = f"{node.address}: {failure.message}"
         self._failure = failure
-        if failure.kind in (FailureKind.REFUSED, FailureKind.WRONG_TYPE, FailureKind.FORBIDDEN):
+        if failure.kind in _PERMANENT:
             raise self._ending()
         self._router.failed(node, failure, attempt_ms, now_ms)
         if failure.kind is FailureKind.DENIED and self._router.denied_everywhere():
@@ -201,12 +206,8 @@ class Operation(Generic[NodeT]):
             once = self._command.safety is Safety.ONCE
             advice = "look before you repeat it" if once else "retry() of this error repeats it safely"
             return OutcomeUnknown(f"{verb} may or may not have been done; {advice}. {trail}")
-        if failure is not None and failure.kind is FailureKind.REFUSED:
-            return CallerError(failure.message)
-        if failure is not None and failure.kind is FailureKind.WRONG_TYPE:
-            return WrongType(failure.message)
-        if failure is not None and failure.kind is FailureKind.FORBIDDEN:
-            return Forbidden(failure.message)
+        if failure is not None and failure.kind in _PERMANENT:
+            return _PERMANENT[failure.kind](failure.message)
         if failure is not None and failure.kind is FailureKind.DENIED and self._router.denied_everywhere():
             return CallerError(failure.message)
         if failure is not None and failure.kind is FailureKind.OVERLOADED:

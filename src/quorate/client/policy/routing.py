@@ -24,6 +24,7 @@ The client never adopts an older ring, or that of another cluster. Routing uses 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
 from quorate.base.errors import CallerError
@@ -354,7 +355,7 @@ class Router(Generic[NodeT]):
         if all(node.suspected for node in everyone):
             if self.gateway is not None and self.gateway not in tried:
                 return self.gateway
-            return min((node for node in everyone if node not in tried), key=_probe_time, default=None)
+            return min((node for node in everyone if node not in tried), key=attrgetter("probe_at_ms"), default=None)
         others = [node for node in everyone if not node.suspected and node not in tried]
         if len(self.regions.nodes) > 1 and others:
             preferred = replicas[0].abroad if replicas else -1
@@ -416,7 +417,7 @@ class Router(Generic[NodeT]):
         """Return the suspected nodes that should be probed now, and schedule their next probes with backoff."""
         due = [node for node in self.nodes.values() if node.suspected and node.probe_at_ms <= now_ms]
         if due and self.gateway is not None and all(node.suspected for node in self.nodes.values()):
-            chosen = min(due, key=_failures)
+            chosen = min(due, key=attrgetter("failures"))
             chosen.suspect(now_ms)
             for node in due:
                 node.probe_at_ms = chosen.probe_at_ms
@@ -444,11 +445,3 @@ class Router(Generic[NodeT]):
 
 def _score(node: Node) -> float:
     return (node.latency_ms + node.silent_ms) * (node.in_flight + _BALANCE)
-
-
-def _probe_time(node: Node) -> float:
-    return node.probe_at_ms
-
-
-def _failures(node: Node) -> int:
-    return node.failures

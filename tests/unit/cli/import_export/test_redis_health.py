@@ -12,8 +12,7 @@ from quorate.base.limits import MIB
 from quorate.cli.import_export.redis import health
 from quorate.cli.import_export.redis.contents import plans
 from quorate.cli.import_export.redis.health import Health, Room, wait_for_primary
-from quorate.cli.import_export.redis.pages import Pace
-from quorate.cli.import_export.redis.servers import Server
+from quorate.cli.import_export.redis.servers import Pace, Server
 
 CACHE = {"maxmemory": 100 * MIB, "used_memory": 96 * MIB, "maxmemory_policy": "allkeys-lru", "evicted_keys": 7}
 REPLICA = {"role": "slave", "master_link_status": "up", "slave_repl_offset": 14}

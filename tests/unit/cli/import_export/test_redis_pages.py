@@ -8,8 +8,7 @@ import hiredis
 import pytest
 
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, MIB
-from quorate.cli.import_export.redis.pages import FIRST_COUNT, Pace, pages
-from quorate.cli.import_export.redis.servers import Command, Server
+from quorate.cli.import_export.redis.servers import FIRST_COUNT, Command, Pace, Server, pages
 from quorate.node.pages.members import TOO_MUCH
 
 LARGE = bytes(4 * MIB)

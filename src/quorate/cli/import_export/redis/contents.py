@@ -21,8 +21,17 @@ from quorate.base.hyperloglog import REGISTER_MAX, REGISTERS
 from quorate.base.limits import VALUE_BYTES_CEILING
 from quorate.cli.import_export.redis import streams
 from quorate.cli.import_export.redis.health import Room
-from quorate.cli.import_export.redis.pages import COUNT_MAX, FIRST_COUNT, PAGE_BYTES, Pace, pages
-from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server, encode
+from quorate.cli.import_export.redis.servers import (
+    COUNT_MAX,
+    FIRST_COUNT,
+    PAGE_BYTES,
+    Command,
+    KeyRefused,
+    Pace,
+    Server,
+    encode,
+    pages,
+)
 from quorate.cli.import_export.redis.source import Shard
 
 _SCANS = {b"hash": (b"HSCAN", b"HSET"), b"set": (b"SSCAN", b"SADD"), b"zset": (b"ZSCAN", b"ZADD")}

@@ -14,7 +14,6 @@ from quorate.base.limits import MIB
 from quorate.cli.common.retry import DELAY_MAX_S, DELAY_MIN_S
 from quorate.cli.import_export.redis import contents
 from quorate.cli.import_export.redis.contents import Content
-from quorate.cli.import_export.redis.health import Room
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard
 
@@ -44,10 +43,9 @@ class Copier:
         self._patience_s = patience_s
 
     def scan(self, cursor: str, count: int) -> tuple[str, list[bytes]]:
-        def step(_: list[bytes], found: dict[bytes, tuple[bytes, list[bytes]]]) -> None:
-            found[b""] = self._shard.server.call(b"SCAN", cursor.encode(), b"COUNT", b"%d" % count)
-
-        following, keys = self._patiently([b""], step)[b""]
+        following, keys = self._once(
+            partial(self._shard.server.call, b"SCAN", cursor.encode(), b"COUNT", b"%d" % count)
+        )
         return following.decode(), list(dict.fromkeys(keys))
 
     def copy(self, keys: list[bytes], persist: bool = False) -> dict[bytes, str]:
@@ -73,11 +71,7 @@ class Copier:
 
     def check_source(self) -> None:
         """Raise an error if Redis is evicting keys, or has lost its primary (see `Health.check`)."""
-
-        def step(_: list[bytes], found: dict[bytes, Room]) -> None:
-            found[b""] = self._shard.health.check(self._shard.server)
-
-        self._patiently([b""], step)
+        self._once(partial(self._shard.health.check, self._shard.server))
 
     def _same(self, original: Summary, copied: Summary) -> bool:
         if original.digest is None or original.digest != copied.digest:
@@ -106,6 +100,14 @@ class Copier:
         reasons.update(writes.refused)
         if writes.failure is not None:
             raise writes.failure
+
+    def _once(self, request: Callable[[], T]) -> T:
+        """Like `_patiently`, for one request without a key."""
+
+        def step(_: list[bytes], results: dict[bytes, T]) -> None:
+            results[b""] = request()
+
+        return self._patiently([b""], step)[b""]
 
     def _patiently(self, keys: list[bytes], step: Callable[[list[bytes], dict[bytes, T]], None]) -> dict[bytes, T]:
         """Repeat `step` for the keys that have no result yet."""

@@ -15,8 +15,7 @@ import click
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import KIB, MIB
 from quorate.cli.connections.cluster_link import pause
-from quorate.cli.import_export.redis.pages import PAGE_BYTES
-from quorate.cli.import_export.redis.servers import Info, Server
+from quorate.cli.import_export.redis.servers import PAGE_BYTES, Info, Server
 
 FREE_BYTES_MIN = 512 * KIB
 PAGE_BYTES_MIN = 32 * KIB

@@ -11,9 +11,10 @@ import json
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
-from itertools import cycle
+from itertools import cycle, groupby, islice
+from operator import itemgetter
 from pathlib import Path
 from typing import IO
 
@@ -26,21 +27,73 @@ from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.link import CONNECT_TIMEOUT_S
 from quorate.cli.connections.tls import encrypted
 from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.import_export.journal import (
+    REJECTS_SHOWN_MAX,
+    RESTART,
+    RedisTls,
+    Settings,
+    append_durably,
+    check_own_files,
+    read_journal,
+    writing_journal,
+)
 from quorate.cli.import_export.redis.copier import Copier
 from quorate.cli.import_export.redis.health import wait_for_primary
-from quorate.cli.import_export.redis.journal import Journal, Position
-from quorate.cli.import_export.redis.servers import RESHARDED, Command, Server
+from quorate.cli.import_export.redis.servers import RESHARDED, RESTARTED, Command, Server
 from quorate.cli.import_export.redis.source import Shard, Source
-from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, RedisTls, Settings, check_own_files
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
 from quorate.client.wire.credentials import login_arguments
-from quorate.server.directory.json_files import failing_as
+from quorate.server.directory.json_files import failing_as, write_document
 from quorate.server.settings.addresses import parse_address
 
 KEYS_PER_REQUEST = 4
 """A batch has this many keys for each concurrent request that --batch allows."""
 STILL_DIFFERS = "the key differs after it was copied again. Stop the clients that write it, and run the import again"
+
+
+class Position(msgspec.Struct):
+    cluster_id: str
+    run_ids: list[str]
+    database: int | None
+    cursors: dict[str, str | None] = {}
+    """The SCAN cursor of each shard, or None once the shard is copied."""
+    copied: int = 0
+    names_bytes: int = 0
+
+
+class Journal:
+    """Records the cursors of the copy, and in a second file the names of the copied keys. Raises `CallerError`.
+
+    A name is recorded before its key is written. So a later run can delete the keys that Redis has deleted since,
+    without touching keys that came from elsewhere. Both files stay after the import, for that later run.
+    """
+
+    def __init__(self, path: Path, wanted: Position, restart: bool) -> None:
+        found = None if restart else read_journal(path, Position)
+        if found is not None and (found.cluster_id, found.database) != (wanted.cluster_id, wanted.database):
+            raise CallerError(f"{path} records an import into another cluster, or of another database: {RESTART}")
+        if found is not None and found.run_ids != wanted.run_ids:
+            raise CallerError(f"Redis has restarted or has other primaries since the import in {path}. {RESTARTED}")
+        self.path, self.position, self.resumed = path, found or wanted, found is not None
+        self._names = path.with_name(path.name + ".keys")
+        self.save()
+
+    def save(self, database: int = 0, keys: list[bytes] | None = None) -> None:
+        """Write the cursors to disk, and append `keys` to the list of copied keys."""
+        lines = b"".join(b"%d %b\n" % (database, key.hex().encode()) for key in keys or ())
+        with writing_journal(self.path):
+            if self._names.exists() and self._names.stat().st_size > self.position.names_bytes:
+                os.truncate(self._names, self.position.names_bytes)
+            self.position.names_bytes = append_durably(self._names, lines)
+            write_document(self.path, self.position)
+
+    def names(self, count: int) -> Iterator[tuple[int, list[bytes]]]:
+        """Yield the copied keys as (database, keys), in batches of at most `count`."""
+        with self._names.open() as file:
+            for database, rows in groupby((line.split(" ") for line in file), itemgetter(0)):
+                while batch := list(islice(rows, count)):
+                    yield int(database), [bytes.fromhex(name) for _, name in batch]
 
 
 class Result(msgspec.Struct):

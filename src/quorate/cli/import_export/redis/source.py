@@ -14,9 +14,9 @@ from quorate.base.databases import DATABASES
 from quorate.base.errors import CallerError, Forbidden, Unavailable
 from quorate.base.keyspace import slot_of_name
 from quorate.cli.connections.tls import client_context
+from quorate.cli.import_export.journal import RedisTls
 from quorate.cli.import_export.redis.health import Health
 from quorate.cli.import_export.redis.servers import Command, Info, KeyRefused, Server
-from quorate.cli.import_export.settings import RedisTls
 
 PORT_DEFAULT = 6379
 CONNECT_TIMEOUT_S = 5.0

@@ -9,8 +9,7 @@ from itertools import chain, groupby
 from operator import itemgetter
 from typing import Any
 
-from quorate.cli.import_export.redis.pages import FIRST_COUNT, Pace, pages
-from quorate.cli.import_export.redis.servers import Command, Server
+from quorate.cli.import_export.redis.servers import FIRST_COUNT, Command, Pace, Server, pages
 
 _ID_MAX = (1 << 128) - 1
 _STAND_IN = (b"", b"")
