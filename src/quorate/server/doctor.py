@@ -233,7 +233,6 @@ def check_open_files() -> Finding:
 
 
 def check_software() -> Finding:
-    """Report the installed versions, and whether the compiled build is in use."""
     text = f"Quorate {__version__} ({BUILD}), Python {platform.python_version()}, rocksdict {version('rocksdict')}"
     if COMPILED:
         return Finding("software", "ok", text)

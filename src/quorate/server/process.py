@@ -344,8 +344,6 @@ class NodeProcess:
         return copy
 
     def _make_changeable(self, node: Node, resp: RespServer, http: HttpServer) -> None:
-        """Register the running parts for changes of the configuration."""
-
         def apply(configuration: NodeConfiguration) -> None:
             node.set_limits(
                 configuration.value_bytes_max,
@@ -413,7 +411,6 @@ class NodeProcess:
     def _make_interfaces(
         self, node: Node, clock: Clock, scheduler: LoopScheduler, backups: BackupService | None
     ) -> tuple[RespServer, HttpServer]:
-        """Create the servers for clients: the Redis protocol, and HTTP."""
         own = self._standing.own
         logins = make_logins(node, clock, scheduler, self._standing.cluster.password)
         resp = RespServer(
@@ -516,7 +513,6 @@ class NodeProcess:
             )
 
     def _on_departed(self, node: Node) -> None:
-        """Retire the directory and stop, because the node has left the cluster and handed over all its data."""
         if node.storage.withheld.buckets:
             self._stop_withholding(sorted(node.storage.withheld.buckets))
             return
@@ -611,7 +607,6 @@ def _member_of(node: Node) -> Member | None:
 
 
 def raise_file_limit() -> int:
-    """Raise the limit of open files to what connections and the store may need, or warn; returns the limit."""
     wanted = allow_open_files(FILES_WANTED)
     if wanted < FILES_WANTED:
         log.warning(

@@ -18,8 +18,6 @@ from quorate.base.measures import LatencyHistogram, Measures
 
 
 class Facts(msgspec.Struct, frozen=True):
-    """The state of a node at the time of one scrape."""
-
     report: dict[str, Any]
     """The node's report about itself, as `quorate status` shows it."""
     measures: Measures

@@ -82,7 +82,6 @@ def damaged_store(path: Path, reason: str) -> DamagedStore:
 
 
 def open_error(path: Path, error: Exception) -> StartupError:
-    """Translate the error of a store that cannot be opened."""
     if is_lock(error):
         return StartupError(f"the data directory {path} is in use by another process; stop that one or name another")
     if is_damage(error):

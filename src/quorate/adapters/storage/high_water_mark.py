@@ -42,8 +42,6 @@ _NUMBERS_BYTES: Final = _BODY.size + _CHECK.size
 
 
 class HighWaterMark(NamedTuple):
-    """The position of a store's last write."""
-
     incarnation: int
     """The incarnation of the store that made the write (`Marker.incarnation`)."""
     sequence: int
@@ -109,7 +107,6 @@ def high_water_mark_file(directory: Path) -> Path:
 
 
 def read_high_water_mark(directory: Path) -> HighWaterMark | None:
-    """Return the high-water mark of the store in `directory`, or None if the machine has none."""
     content = read_memory_file(high_water_mark_file(directory))
     body = content[: _BODY.size]
     if len(content) < _NUMBERS_BYTES or content[_BODY.size : _NUMBERS_BYTES] != _CHECK.pack(xxh3_64_intdigest(body)):
@@ -118,7 +115,6 @@ def read_high_water_mark(directory: Path) -> HighWaterMark | None:
 
 
 def manifest_number(name: str) -> int:
-    """Return the number in a manifest's file name, or 0 if it has none."""
     digits = name.rpartition("-")[2]
     return int(digits) if digits.isdigit() and len(digits) < 20 else 0
 

@@ -32,7 +32,6 @@ from quorate.base.ports import Space
 
 ATTEMPTS_MAX: Final = 10
 CHECK_TIMEOUT_S: Final = 600.0
-"""The time limit of the child process that checks a copy."""
 _CACHE_BYTES: Final = 8 * MIB
 
 

@@ -96,7 +96,6 @@ class RocksDbSpace:
         return [*others, *((int(Space.DATA), first, last) for first, last in ranges)]
 
     def compact(self, part: Slice) -> None:
-        """Rewrite the tables of one slice without their replaced and deleted values."""
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
         # Otherwise RocksDB may move a table to the last level without rewriting it, and keep its deleted values.

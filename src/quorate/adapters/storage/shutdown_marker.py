@@ -31,8 +31,6 @@ MARKER_BYTES_MAX: Final = 4096
 
 
 class Marker(msgspec.Struct, frozen=True):
-    """The content of the shutdown marker, which is stored as JSON."""
-
     state: Literal["open", "closed", "failed"]
     incarnation: int
     """A random number that identifies one opening of the store, or 0 if it is unknown."""

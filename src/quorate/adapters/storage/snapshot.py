@@ -102,7 +102,6 @@ class Snapshot:
         return self._database.latest_sequence_number()
 
     def tables(self) -> list[str]:
-        """Return the file names of the store's live tables."""
         return sorted(Path(file["name"]).name for file in self._database.live_files())
 
     def close(self) -> None:

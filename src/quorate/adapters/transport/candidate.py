@@ -182,8 +182,6 @@ _NOTHING_PROVEN = Credentials((b"no secret",))
 
 
 class _Link:
-    """Reads and writes frames on one stream."""
-
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.channel = channel_of(writer.transport)
         self._reader = reader

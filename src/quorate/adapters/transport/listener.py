@@ -27,7 +27,6 @@ log: Final = logging.getLogger("quorate.peer")
 
 
 def bind_failure(address: str, error: OSError) -> StartupError:
-    """Return the error, with advice, for a node that cannot listen at its peer `address`."""
     if error.errno == errno.EADDRINUSE:
         return StartupError(
             f"the peer port {address} is in use: another node may be running here; stop it, or choose another port"

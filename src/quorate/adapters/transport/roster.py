@@ -61,7 +61,6 @@ class Roster:
 
     @property
     def expected(self) -> dict[int, Member]:
-        """The members and lingering peers, by number."""
         return {**self._lingering, **self.members}
 
     @property
@@ -77,7 +76,6 @@ class Roster:
         return self._is_newcomer(peer) and (peer.number in self._guests or len(self._guests) < MEMBERS_MAX)
 
     def welcome(self, peer: Member) -> None:
-        """Record that the admitted `peer` has connected."""
         assert self.admits(peer)
         if peer.number not in self.expected:
             self._guests[peer.number] = peer
@@ -87,7 +85,6 @@ class Roster:
         self._guests.pop(number, None)
 
     def peer(self, number: int) -> Member | None:
-        """Return the member, guest or lingering peer with this number, or None."""
         return self.members.get(number) or self._guests.get(number) or self._lingering.get(number)
 
     def is_far(self, number: int) -> bool:

@@ -182,7 +182,6 @@ def _new_password(name: str, file: Path | None, ask: bool) -> str:
 
 
 def _set_password(link: Link, name: str, change: UserChange, chosen: str, as_json: bool) -> None:
-    """Send `change` with the password `chosen`. If `chosen` is empty, generate a password and print it."""
     password = chosen or secrets.token_urlsafe(GENERATED_BYTES)
     hashed = (hash_slowly if chosen else hash_random)(password.encode(), secrets.token_bytes(SALT_BYTES))
     body = f"{hashed.kind}:{hashed.salt.hex()}:{hashed.digest.hex()}"

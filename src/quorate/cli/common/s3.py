@@ -24,8 +24,6 @@ from quorate.server.directory.json_files import failing_as
 
 
 class PathOrS3(LocalPath):
-    """A local `Path`, or an `ObjectStore` for an s3:// URL."""
-
     refusal = "Of all URLs and remote paths, only s3://BUCKET/PREFIX is supported"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:

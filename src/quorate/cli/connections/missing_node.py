@@ -21,7 +21,6 @@ _BYTES_MAX: Final = 16 * 1024
 
 
 def advice(address: str) -> str:
-    """Return advice for a user whose connection to the client port `address` was refused."""
     host = parse_address(address)[0]
     port = parse_address(http_default(address))[1]
     health_address = join_address(LOOPBACK if is_this_machine(host) else host, port)

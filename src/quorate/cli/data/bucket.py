@@ -172,7 +172,6 @@ def set_command(
 
 
 def _parsed(arguments: tuple[str, ...], defaults: bool) -> tuple[str | None, tuple[str, ...]]:
-    """Split the arguments of `bucket set` into the bucket and its properties, with `ttl` in seconds."""
     bucket, properties = (None, arguments) if defaults else (arguments[0], arguments[1:])
     for text in properties:
         if "=" not in text:

@@ -253,7 +253,6 @@ class LoadBlocks:
         return [row for row in rows if row.line not in confirmed]
 
     async def _store_block(self, block: list[Row]) -> bool:
-        """Send one block of rows, and return True if all replicas have stored it."""
         packed = msgspec.msgpack.encode(
             [(row.key, one.data, one.content_type.encode(), one.expires_ms) for row in block for one in row.values]
         )

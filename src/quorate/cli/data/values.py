@@ -210,7 +210,6 @@ def keys_command(
 
 
 def _listing(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -> list[bytes | str | int]:
-    """Build the request that lists the keys with `prefix`, or those in the range from `start` to `stop`."""
     begin, first, last = [text.encode("utf-8", "surrogateescape") for text in (prefix, start, stop)]
     if not (first or last or reverse):
         return ["KV.KEYS", bucket, *_given(PREFIX=begin or None)]
@@ -231,7 +230,6 @@ def _given(**options: bytes | str | int | None) -> list[bytes | str | int]:
 
 
 def _bucket_and_key(bucket: str, key: str | None) -> tuple[str, str]:
-    """Return the bucket and key from two arguments, or from the one argument BUCKET:KEY."""
     if key is not None:
         return bucket, key
     if ":" not in bucket:

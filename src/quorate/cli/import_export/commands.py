@@ -307,7 +307,6 @@ async def _export(
     concurrency: int,
     patience: Patience,
 ) -> int:
-    """Export the bucket, and return the number of keys that were written."""
     escapes = out.isatty()
     terminal = sys.stderr.isatty() and not escapes  # A counter would garble lines that go to the terminal.
 

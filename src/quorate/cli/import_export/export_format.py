@@ -40,8 +40,6 @@ _HYPERLOGLOG = "application/vnd.quorate.hyperloglog+json"
 
 
 class Value(msgspec.Struct, frozen=True, gc=False):
-    """One value or sibling in an export or import."""
-
     data: bytes
     content_type: str
     expires_ms: int | None = None
@@ -80,7 +78,6 @@ _decode = msgspec.json.Decoder(_Line).decode
 
 
 def write_line(key: bytes, values: list[Value]) -> bytes:
-    """Encode `key` and its `values` as one line of an export, including the newline."""
     fields = [_fields_of(value) for value in values]
     line = fields[0] if len(fields) == 1 else _Line(siblings=fields)
     try:
@@ -131,7 +128,6 @@ def _is_after_format_1(line: _Line) -> bool:
 
 
 def refuse_newer_export(path: object, first_line: bytes) -> None:
-    """Raise `NewerFormat` if the file begins like an export of a later format."""
     try:
         found = msgspec.json.decode(first_line, type=_Head).export_format
     except (msgspec.DecodeError, UnicodeError, RecursionError):

@@ -207,7 +207,6 @@ class WholeExport:
         self._is_empty = False
 
     async def _ask(self, *arguments: bytes | str | int) -> Any:
-        """Send KV.SNAPSHOT with `arguments`, and return the reply."""
         await asyncio.sleep(0)  # The link blocks, so yield to the event loop here to let Ctrl-C take effect.
         with old_nodes_refused():
             return self._command("KV.SNAPSHOT", self._bucket, *arguments)

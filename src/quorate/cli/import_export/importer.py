@@ -59,8 +59,6 @@ class _InDoubt(Exception):
 
 
 class Importer:
-    """Stores `rows` in `sink`, and records the progress in `journal`."""
-
     def __init__(
         self,
         rows: Rows,

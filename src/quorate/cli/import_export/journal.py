@@ -69,8 +69,6 @@ class Progress(msgspec.Struct):
 
 
 class Journal:
-    """Writes an import's progress to `path`, and its rejected rows to `rejects_path`."""
-
     def __init__(self, path: Path, rejects_path: Path, progress: Progress) -> None:
         self.path = path
         self.rejects_path = rejects_path
@@ -117,7 +115,6 @@ class Journal:
             write_document(self.path, self.progress)
 
     def discard(self) -> None:
-        """Remove the journal of an import that has nothing to resume."""
         self.is_discarded = True
         with suppress(OSError):  # A failure to remove the journal must not hide the error that ended the import.
             self.path.unlink()
@@ -178,8 +175,6 @@ class Settings(NamedTuple):
 
 
 class RedisTls(NamedTuple):
-    """The certificate and key files for connecting to a Redis with TLS."""
-
     ca: Path | None = None
     certificate: Path | None = None
     key: Path | None = None

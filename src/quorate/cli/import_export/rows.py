@@ -43,8 +43,6 @@ csv.field_size_limit(ROW_BYTES_MAX)
 
 
 class Row(msgspec.Struct, frozen=True, gc=False):
-    """A key, and the value or the siblings to store."""
-
     line: int
     """The number of the row's first line in the file, counted from 1."""
     key: bytes

@@ -118,7 +118,6 @@ def open_saved(path: Path, layout: Layout) -> Iterator[BinaryIO]:
 
 
 def files_read(path: Path) -> list[Path]:
-    """The files that `open_saved` has read for `path`."""
     if path == STDIN:
         return [Path("/dev/stdin")]
     return dynamodb_export.files_of(path) if dynamodb_export.is_export(path) else [path]

@@ -83,7 +83,6 @@ def where_command(bucket: str, key: str, cluster: Cluster, as_json: bool) -> Non
 
 
 def print_replicas(document: dict[str, Any]) -> None:
-    """Print a KV.WHERE document as a table of the key's replicas."""
     click.echo(f"slot {document['slot']}, partition {document['partition']}")
     click.echo(f"preference list: {', '.join(document['preference_list'])}")
     click.echo(f"fallbacks, in this order: {', '.join(document['fallbacks']) or 'none'}")
@@ -98,7 +97,6 @@ def print_replicas(document: dict[str, Any]) -> None:
 
 
 def _print_status(document: dict[str, Any], each: bool) -> None:
-    """Print the cluster's problems, and then a line for each node, with unhealthy nodes first."""
     seen_by, members, transfers = document["seen_by"], document["members"], document["transfers"]
     level = document.get("feature_level", FIRST_LEVEL)
     show_line(f"cluster {document['cluster_id']}, ring version {document['ring_version']}, feature level {level}")
@@ -155,7 +153,6 @@ def _add_replica(table: Table, replica: dict[str, Any], region: tuple[str, ...])
 
 
 def _sibling_cells(sibling: dict[str, Any]) -> tuple[str, str, str, str]:
-    """Return the table columns for one sibling: its dot, size, content type and timestamp."""
     value = "tombstone" if sibling["tombstone"] else f"{sibling['value_bytes']} bytes"
     return sibling["dot"], value + _expiry(sibling), sibling["content_type"] or "bytes", iso_time(sibling["unix_ms"])
 
@@ -231,7 +228,6 @@ def _slowest(reports: list[Document], kind: str) -> str:
 
 
 def _told(reports: list[Document], field: str) -> list[Any]:
-    """The values of `field` in the reports that have it."""
     return [report[field] for report in reports if report.get(field) is not None]
 
 

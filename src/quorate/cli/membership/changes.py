@@ -64,7 +64,6 @@ _region_option = click.option("--region", help="Instead of NODE: all nodes in th
 
 
 def _whom(name: str | None, region: str | None) -> dict[str, str]:
-    """Return the field of a change request that names its target: a node or a region."""
     if name is not None and region is not None:
         raise click.UsageError("name a node or a region, not both")
     if region is not None:
@@ -291,7 +290,6 @@ def _look_on(
 
 
 def print_plan(plan: dict[str, Any], what: str) -> None:
-    """Print the KV.PLAN document. `what` describes the change."""
     click.echo(f"plan {plan['id']}: {what} (made for ring version {plan['ring_version']})")
     members = plan["members"]
     if members:

@@ -142,7 +142,6 @@ def plan_cluster(
 
 
 def base_port(cluster: ClusterFile) -> int:
-    """Return the --port with which the cluster was created."""
     return split_address(cluster.ring.members[0].client_address)[1] - 1
 
 
@@ -264,7 +263,6 @@ def up_command(data: Path, as_json: bool, **layout: Any) -> int:
 
 
 def _announce(plan: LocalCluster, children: list[Child]) -> None:
-    """Print the cluster's addresses, and commands to try."""
     verb = "created" if plan.created else "resumed"
     members = {member.name: member for member in plan.cluster.ring.members}
     hosts = by_host(children, lambda child: (child.spec.name, members[child.spec.name].host))

@@ -160,7 +160,6 @@ def doctor_command(config: Path | None, as_json: bool, **flags: Any) -> int:
 
 
 def _print(check: str, state: str, text: str) -> None:
-    """Print one finding. On a terminal, a long text is wrapped and indented."""
     label = f"{state:8} {check:11} "
     if sys.stdout.isatty():
         indent = " " * len(label)

@@ -41,8 +41,6 @@ END_TIMEOUT_S = 5.0
 
 
 class NodeSpec(msgspec.Struct, frozen=True):
-    """Describes a node process that the supervisor should run."""
-
     name: str
     command: list[str]
     """The command line that starts the node's process."""
@@ -52,8 +50,6 @@ class NodeSpec(msgspec.Struct, frozen=True):
 
 
 class RunOptions(msgspec.Struct, frozen=True):
-    """How to run the nodes and report their events."""
-
     what: str
     """The word for one process in messages: "node" or "worker"."""
     environment: Mapping[str, str]
@@ -66,8 +62,6 @@ class RunOptions(msgspec.Struct, frozen=True):
 
 
 class Child:
-    """The supervisor's view of one node process."""
-
     def __init__(self, spec: NodeSpec, process: asyncio.subprocess.Process, prefix: str) -> None:
         self.spec = spec
         self.process = process
@@ -133,7 +127,6 @@ class Supervisor:
             return await self._stop()
 
     def nodes_to_start(self) -> list[NodeSpec]:
-        """Return the nodes in `specs` that have not left the cluster."""
         staying = []
         for spec in self._specs:
             retired = read_retirement(spec.data_path)
@@ -246,7 +239,6 @@ class Supervisor:
             self._kill()
 
     def _on_hangup(self, terminal_closed: bool) -> None:
-        """Handle SIGHUP: stop if the terminal was closed, or else have each node reload its configuration."""
         if terminal_closed:
             self._on_stop_signal()
             return

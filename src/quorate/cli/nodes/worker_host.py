@@ -155,7 +155,6 @@ class WorkerHost:
         self._say(f"{line}  ({len(children)} of {self.workers} workers)", "ready")
 
     def announce_waiting(self, children: list[Child]) -> None:
-        """Print the command that joins all waiting workers, on stderr."""
         names = ", ".join(child.spec.name for child in children)
         command = f"{program_name()} join {shell_word(self.name)} --node {children[0].waits_at}"
         self._say(f"{names}: take them all into the cluster by one plan with: {command}", "waiting")
@@ -211,7 +210,6 @@ class WorkerHost:
         return not any(path.exists() for path in paths)
 
     def _found(self) -> None:
-        """Found a cluster whose members are this host's workers."""
         _, told = self._addresses_of_first()
         nodes = [
             (worker_name(self.name, index), {kind: _shifted(told[kind], index, kind) for kind in KINDS})
@@ -243,7 +241,6 @@ class WorkerHost:
         )
 
     def _addresses(self, index: int) -> dict[str, str]:
-        """The listening and advertised addresses that this worker must be given."""
         configuration = self._configuration
         given = {
             f"{kind}_{what}": getattr(configuration, f"{kind}_{what}")

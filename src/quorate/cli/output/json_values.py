@@ -27,7 +27,6 @@ def key_fields(key: bytes) -> dict[str, str]:
 
 
 def sibling_fields(row: list[Any]) -> dict[str, Any]:
-    """Return the JSON fields for one row of a KV.GET reply: value, content type, write time and expiry."""
     value, content_type, time_ms, expires_ms, *_ = row
     kind = content_type.decode("ascii", "replace") or "application/octet-stream"
     fields = {"content_type": kind, **_field("value", value), "last_modified": iso_time(time_ms)}

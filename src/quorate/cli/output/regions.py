@@ -24,7 +24,6 @@ def cell(member: Document, title: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def print_regions(document: Document) -> None:
-    """Print a table of the regions in a KV.STATUS document, with the replication lag of each."""
     regions = document.get("regions", [])
     if not regions:
         return
@@ -47,7 +46,6 @@ def regions_behind(document: Document) -> list[str]:
 
 
 def delay_text(delay_ms: float) -> str:
-    """Format a delay: 81.4 becomes "81 ms", and 0.42 becomes "0.4 ms"."""
     if delay_ms >= 1_000:
         return f"{delay_ms / 1_000:.1f} s"
     return f"{delay_ms:.0f} ms" if delay_ms >= 10 else f"{delay_ms:.1f} ms"

@@ -334,7 +334,6 @@ def verified_backup(place: Path | ObjectStore, backup_id: str | None) -> Iterato
 
 
 def _verify(backup: Backup) -> None:
-    """Verify the checksums of the backup's files, and then read all its records, with a progress bar."""
     from quorate.server.backups.reader import read_records  # noqa: PLC0415 - loads RocksDB
 
     with transfer_bar(backup.size_bytes, "verified") as on_bytes:

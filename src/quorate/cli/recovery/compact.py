@@ -40,7 +40,6 @@ def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> 
 
 
 def _compaction(node: Cluster) -> Iterator[dict[str, Any]]:
-    """Start a compaction on `node`, and yield its progress until it has ended."""
     try:
         yield from node.job(["KV.COMPACT", "START"], ["compacting"])
     except Forbidden:

@@ -357,8 +357,6 @@ def _check_level(backup: Backup, level: int) -> None:
 
 
 class _Loader:
-    """Sends the records of `reader`, in batches."""
-
     def __init__(self, reader: BackupReader, job: _Job, staged: int) -> None:
         self._untraced = job.backup.untraced
         self._left_out = job.left_out

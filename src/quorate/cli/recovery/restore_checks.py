@@ -153,7 +153,6 @@ class PartialRestore:
         self._loaded = [one for one in traced if source in (b"", one) and not left_out.reason(one, target or one)]
 
     def check_backup(self) -> None:
-        """Check that the backup is complete, and that the restore includes all buckets that shared transactions."""
         backup, loaded = self._backup, self._loaded
         if loaded and backup.uncovered()[0]:
             raise _refusal(loaded, "The backup may lack some of their writes", "choose a complete backup")

@@ -119,7 +119,6 @@ class Session:
         return await self._pursue(node, command, bucket, reply, attempt_ms, total_ms, started_ms)
 
     def _first_choice(self, command: Command, bucket: bytes) -> StreamNode | None:
-        """Return the node for the first attempt of `command`, or None if no node is available."""
         node = self.router.choose(bucket, command)
         if self._deserted and command.safety is not Safety.READ:
             before = self._deserted.pop(command.slot, None)
@@ -206,7 +205,6 @@ class Session:
             self._open(node, node.connect_ms(PROBE_TIMEOUT_MS * 4))
 
     def _open(self, node: StreamNode, timeout_ms: float) -> asyncio.Task[AttemptFailure | None]:
-        """Start opening a connection to `node`, unless that is already in progress, and return the task."""
         if node.opening is None:
             if self._tls is not None or self.router.ring is None:
                 timeout_ms = max(timeout_ms, TLS_PATIENCE_MS)

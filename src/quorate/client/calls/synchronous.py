@@ -61,7 +61,6 @@ class Session:
         return Handshake(self._password, self.router.cluster_id, self._tls)
 
     def wake_housekeeping(self) -> None:
-        """Wake up the housekeeping thread, or start it if there is none."""
         if self._attention.empty():
             self._attention.put(None)
         if self._housekeeper is None or not self._housekeeper.is_alive():

@@ -51,7 +51,6 @@ def share_ms(remaining_ms: float, others: int) -> float:
 
 
 def not_connected(error: OSError | UnicodeError) -> AttemptFailure:
-    """The failure of an attempt that could not resolve the name or connect."""
     errno = getattr(error, "errno", None)
     # Prefer the system's wording to asyncio's. Errors of a lookup have negative numbers, and keep their own text.
     reason = os.strerror(errno) if errno and errno > 0 else getattr(error, "strerror", None) or error

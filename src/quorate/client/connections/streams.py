@@ -94,7 +94,6 @@ class CallQueue:
         self._look_at_ms = min(self._look_at_ms, waiting.gives_up_ms(self.moved_ms))
 
     def let_in(self, room: int, now_ms: float) -> None:
-        """Admit up to `room` calls from the front of the queue."""
         while room > 0 and self.calls:
             admission = self.calls.popleft().admission
             if not admission.done():

@@ -57,7 +57,6 @@ class Regions(Generic[NodeT]):
         """The region that the program has chosen, or None to use the nearest."""
         self.own = wanted or ""
         self.nodes: Mapping[str, Sequence[NodeT]] = {"": ()}
-        """The nodes of each region, by the region's name."""
         self.next_ms = 0.0
         """The distance of the nearest other region, or 0 if there is none or it is unknown."""
         self.farthest_ms = 0.0

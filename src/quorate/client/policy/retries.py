@@ -112,7 +112,6 @@ class Operation(Generic[NodeT]):
         """True if the next attempt is a retry, and costs a token."""
         self._spent = 0
         self._failure: AttemptFailure | None = None
-        """The failure of the most recent attempt."""
         self._rests = False
         """An overloaded node has requested a pause, which has not started yet."""
         self._tried: list[NodeT] = []

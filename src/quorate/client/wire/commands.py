@@ -223,7 +223,6 @@ def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
 
 
 def range_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[str, Got]], str]:
-    """Return the keys with their values, and the next cursor, from a reply to KV.RANGE."""
     try:
         cursor, entries, *_ = reply
         found = [(key_text(split_name(name)[1]), got_of_reply(got, codec)) for name, got, *_ in entries]

@@ -51,7 +51,6 @@ def _text(value: object) -> bytes:
 
 
 def hits_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[str, Got]], str]:
-    """Return the keys with their values, and the next cursor, from a reply to KV.QUERY."""
     try:
         cursor, entries, *_ = reply
         return [(key_text(key), got_of_reply(got, codec)) for key, got, *_ in entries], cursor.decode("ascii")

@@ -124,8 +124,6 @@ def _stamps(engine: Engine, last_number: int, grace_ms: int) -> tuple[int, int] 
 
 
 class _Data:
-    """Converts the records and hints of one store."""
-
     def __init__(self, engine: Engine, number: int, metadata: ClusterMetadata, on_batch: Callable[[int], None]) -> None:
         self._engine = engine
         self._number = number

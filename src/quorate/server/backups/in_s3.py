@@ -96,7 +96,6 @@ class S3Archive:
                         self.store.download(_file_name(node, file), backup.store_of(node) / file.name, on_bytes)
 
     def require_cluster(self, cluster_id: str) -> None:
-        """Raise `BackupFailed` if a node of another cluster has marked the prefix."""
         if others := ", ".join({name.partition("/")[0] for name, _ in self.store.sizes("cluster")} - {cluster_id}):
             raise BackupFailed(f"{self} is for backups of another cluster, {others}. Choose another prefix")
 
@@ -118,8 +117,6 @@ class S3Archive:
 
 
 class S3PartWriter(Writer[ObjectStore]):
-    """Writes a node's part to object storage."""
-
     def _prepare(self) -> dict[str, StoredFile]:
         archive = S3Archive(self._target)
         own, mark = archive.ids(self._node), f"cluster/{self._cluster_id}/{folder_of(self._node)}"

@@ -117,7 +117,6 @@ class ClusterFile(msgspec.Struct, frozen=True):
         return ClusterMetadata(staged(self.ring), buckets, secrets=[secret], used_redis=redis)
 
     def member_named(self, name: str) -> Member:
-        """The member of this name; raises `StartupError`."""
         for member in self.ring.members:
             if member.name == name:
                 return member

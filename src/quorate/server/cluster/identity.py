@@ -123,7 +123,6 @@ def identify(configuration: NodeConfiguration, directory: DataDirectory, joined:
 
 
 def refuse_retired(path: Path) -> None:
-    """Raise `StartupError` if the node in this data directory has left its cluster."""
     retired = read_retirement(path)
     if retired is not None:
         raise StartupError(

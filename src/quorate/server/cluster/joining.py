@@ -148,7 +148,6 @@ def check_membership(
 async def _clusters_at(
     addresses: list[str], node_id: str, secrets: tuple[bytes, ...], tls: PeerTls
 ) -> dict[str, tuple[str, bool]]:
-    """Ask the first `CANDIDACY_MEMBERS_MAX` addresses for their cluster, and return the answers by address."""
     asked = addresses[:CANDIDACY_MEMBERS_MAX]
     answers = await asyncio.gather(
         *(cluster_at(address, node_id, secrets, SystemRng(), tls) for address in asked), return_exceptions=True
@@ -388,7 +387,6 @@ class Waiting:
         self._become(members[0], cluster, newborn=True)
 
     def _report_founders(self) -> None:
-        """Log changes in the nodes that this one is waiting for, or that refuse its secret."""
         if self._answered or self._over:
             return
         if self._other_secret:

@@ -47,7 +47,6 @@ class RingCopy:
         self._writing: asyncio.Task[None] | None = None
 
     def on_ring(self, ring: RingValue) -> None:
-        """Schedule a write of `ring`, which the node has adopted."""
         if all(member.number != self._number for member in of_value(ring).ring.members):
             # The node has left the ring. Keep the old file, so that it can restart until it has handed over its data.
             return

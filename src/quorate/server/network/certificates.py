@@ -64,7 +64,6 @@ class Certificate(NamedTuple):
         return self.expires_s - time.time() < EXPIRES_SOON_S
 
     def validity(self) -> str:
-        """Describe how long the certificate is valid, with advice if it expires soon."""
         text = f"{self.path} expires on {_date(self.expires_s)}"
         return f"{text}. Renew it" if self.expires_soon() else text
 
@@ -240,7 +239,6 @@ class PeerCertificate:
         self._files = WatchedFiles(configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
         self.tls = peer_tls(configuration)
         self.use: Callable[[PeerTls], None] = lambda tls: None
-        """The callback that receives each renewed certificate."""
 
     def reload(self) -> None:
         """Read the certificate files again, and use them for new connections if they are valid."""

@@ -87,8 +87,6 @@ class LineWriter:
 
 
 class EventWriter:
-    """Writes events for a parent process to stdout, as JSON lines."""
-
     def __init__(self, name: str) -> None:
         self._name = name
         self._lines = LineWriter(STDOUT)
@@ -98,8 +96,6 @@ class EventWriter:
 
 
 class LogHandler(logging.Handler):
-    """Writes log records to stderr without blocking, as text or, with `as_json`, as JSON objects."""
-
     def __init__(self, name: str, as_json: bool = False) -> None:
         super().__init__()
         self._name = name

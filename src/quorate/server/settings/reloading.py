@@ -66,7 +66,6 @@ class Reloading:
         """Returns this node's entry in the ring, or None if it is not a member."""
 
     def reload(self) -> None:
-        """Read the file again, and apply what can be applied."""
         for read in self.read_files:
             read()
         if self._load is None:

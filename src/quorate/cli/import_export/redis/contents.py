@@ -169,7 +169,6 @@ def _elements_after(key: bytes, done: int, _last: Any, count: int) -> Command:
 
 
 def _writes(verb: bytes, key: bytes, words: list[bytes]) -> Iterator[Command]:
-    """Yield commands that add the members in `words` to `key`, each within the limits of one write."""
     width = _WORDS_OF_MEMBER[verb]
     count = len(words) // width
     if count > COUNT_MAX or (count > 1 and sum(map(len, words)) > PAGE_BYTES):

@@ -80,7 +80,6 @@ class Journal:
         self.save()
 
     def save(self, database: int = 0, keys: list[bytes] | None = None) -> None:
-        """Write the cursors to disk, and append `keys` to the list of copied keys."""
         lines = b"".join(b"%d %b\n" % (database, key.hex().encode()) for key in keys or ())
         with writing_journal(self.path):
             if self._names.exists() and self._names.stat().st_size > self.position.names_bytes:
@@ -110,7 +109,6 @@ class Result(msgspec.Struct):
 
 
 def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> int:
-    """Run the import and print its result. Returns the exit code."""
     began = time.monotonic()
     with closing(Source(url, tls)) as source, ExitStack() as stack:
         wait_for_primary(source.shards[0].server, settings.patience_s)
@@ -196,7 +194,6 @@ class _Migration:
         return self._result
 
     def _check_databases(self, copied: list[Shard]) -> None:
-        """Raises `CallerError` if a database has got its first keys during the import."""
         missed = self._source.used_databases() - {(shard.address, shard.database) for shard in copied}
         numbers = sorted({database for _, database in missed})
         if late := [number for number in numbers if self._source.database in (None, number)]:
