@@ -9,7 +9,6 @@ share an actor, because clients get no contexts for single elements.
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
 from collections.abc import Sequence
 from typing import Final
 
@@ -21,8 +20,6 @@ from quorate.storage.element_types import Element, Elements, Expiry, Paged, Rese
 
 _BLOCK_ELEMENTS: Final = 256
 """The most elements that `differences` compares as one block. It must be a power of 4."""
-_FEW: Final = 20
-"""If more than one element in this many has changed, sorting all of them is faster than inserting each."""
 _TREES: Final = (Paged, ResetTree)
 
 
@@ -34,7 +31,7 @@ def sync_elements(left: Record, right: Record) -> Elements:
     assert not any(type(element.value) in _TREES for element in mine[-3:] + theirs[-3:]), "see `node.pages.merge`"
     only_mine, others = differences(mine, theirs)
     only_theirs = {place_of(element): element for element in others}
-    lost: list[Element] = []
+    lost: set[Element] = set()
     gained: list[Element] = []
     for element in only_mine:
         twin = only_theirs.pop(place_of(element), None)
@@ -45,14 +42,14 @@ def sync_elements(left: Record, right: Record) -> Elements:
                 # that all replicas agree.
                 both = twin if repr(twin.value) > repr(element.value) else element
             if both != element:
-                lost.append(element)
+                lost.add(element)
                 gained.append(both)
         elif right.clock.get(element.actor, 0) >= element.counter:
-            lost.append(element)
+            lost.add(element)
     gained += [element for element in only_theirs.values() if left.clock.get(element.actor, 0) < element.counter]
     if not gained and not lost:
         return mine
-    merged = _changed(mine, lost, gained)
+    merged = tuple(sorted([element for element in mine if element not in lost] + gained, key=place_of))
     return theirs if merged == theirs else merged
 
 
@@ -95,18 +92,6 @@ def differences(mine: Elements, theirs: Elements) -> tuple[list[Element], list[E
                 only_theirs.append(theirs[at_theirs])
                 at_theirs += 1
     return only_mine + list(mine[at:]), only_theirs + list(theirs[at_theirs:])
-
-
-def _changed(elements: Elements, lost: list[Element], gained: list[Element]) -> Elements:
-    if len(lost) + len(gained) > len(elements) // _FEW:
-        gone = set(lost)
-        return tuple(sorted([element for element in elements if element not in gone] + gained, key=place_of))
-    changed = list(elements)
-    for element in lost:
-        del changed[bisect_left(changed, place_of(element), key=place_of)]
-    for element in gained:
-        insort(changed, element, key=place_of)
-    return tuple(changed)
 
 
 def place_of(element: Element) -> tuple[bytes, Actor, int]:

@@ -443,9 +443,9 @@ class ElementOperation(PendingWrite):
         if self._handover is None and self._lease is None:
             self._end(result)
         else:
-            run(self._end_lease(), lambda _: self._end(result))
+            run(self._end_with_lease(result))
 
-    async def _end_lease(self) -> None:
+    async def _end_with_lease(self, result: PutResult) -> None:
         """Store any completion records, and release the lease. If it was lost, outcomes that need it are unknown."""
         if self._handover is not None:
             await self._handover.end(self._requests, self._left_ms())
@@ -453,6 +453,7 @@ class ElementOperation(PendingWrite):
             for one in self._requests:
                 if needs_lease(one.request.changes):
                     one.outcome = OVERTAKEN
+        self._end(result)
 
     def _fail(self, failure: Failure) -> None:
         if self._held and failure.kind != "unknown":

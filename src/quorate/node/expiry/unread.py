@@ -20,7 +20,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Context, Dot, Record, Sibling, VersionVector
 from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_names, value_elements
 from quorate.node.crdt.merge import place_of
-from quorate.node.crdt.sums import totals_in
+from quorate.node.crdt.sums import context_resets_in, totals_in
 from quorate.node.expiry.key_epochs import boundary_at, is_boundary, key_epoch_of
 from quorate.node.expiry.late_extensions import (
     BOUNDARIES_MAX,
@@ -31,8 +31,7 @@ from quorate.node.expiry.late_extensions import (
     with_room,
 )
 from quorate.node.pages.layout import hidden_before, is_paged
-from quorate.node.versions.contexts import context_of, with_shown
-from quorate.node.versions.results import put_context
+from quorate.node.versions.contexts import context_after, context_of, with_shown
 from quorate.node.versions.write_rules import Rules
 from quorate.storage.element_types import Element, Elements, Expiry
 
@@ -85,15 +84,14 @@ def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int
 
 
 def context_after_put(record: Record, seen: VersionVector, own: Sibling | None, name: int, since: int) -> Context:
-    """The context to return from a put whose client passed a context with `since`.
+    """The context to return from a put, with the counter resets that the next put must keep (`node.crdt.sums`).
 
-    Its clock covers the expired values as well as their boundary. If it covered only the boundary, the next put would
-    remove that alone, and the expired values would reappear.
+    If the client's context had `since`, the clock covers the expired values as well as their boundary. If it covered
+    only the boundary, the next put would remove that alone, and the expired values would reappear.
     """
-    if not since:
-        return put_context(record, seen, own, name)
     unread = [one for one in strings_before(record, since) if one.counter <= seen.get(one.actor, 0)]
-    return replace(put_context(without_strings(record, unread), seen, own, name), since=since)
+    context = context_after(without_strings(record, unread), seen, own, name)
+    return replace(context, marks=context_resets_in(record.elements), since=since)
 
 
 def without_strings(record: Record, strings: list[Sibling]) -> Record:

@@ -218,7 +218,7 @@ class FirstRegion:
         one.hold()
         self._waiting.setdefault(key, []).append(one)
         if is_first:
-            run(self._serve(key), lambda _: None)
+            run(self._serve(key))
 
     async def _serve(self, key: bytes) -> None:
         clock = self._node.ports.clock

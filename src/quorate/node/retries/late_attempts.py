@@ -95,7 +95,7 @@ class LateAttempts:
 
     def start(self) -> None:
         """Start the background tasks. Raises `StorageError`."""
-        run(self._collect_for_ever(), lambda _: None)
+        run(self._collect_for_ever())
         if self._storage.deduplication.keys_in_doubt(b"", 1):
             self._on_key_in_doubt()
 
@@ -104,7 +104,7 @@ class LateAttempts:
         self._stopped = True
 
     def must_ask(self, key: bytes, record: Record) -> bool:
-        """True if a request must call `ask` before it uses `record`, because a sibling may be an replaced attempt.
+        """True if a request must call `ask` before it uses `record`, because a sibling may be a replaced attempt.
 
         Siblings that `node.plain.second_round` wrote are common on busy keys. They need `ask` only after contact with a
         member was lost, because nothing else can make them late.
@@ -181,7 +181,7 @@ class LateAttempts:
         self._has_new_keys = True
         if not self._is_settling:
             self._is_settling = True
-            run(self._settle_all(), lambda _: None)
+            run(self._settle_all())
 
     async def _settle_all(self) -> None:
         missing, idle = self._missing(), 0

@@ -10,7 +10,7 @@ even under last-write-wins. A *second round* repeats a put to replace versions t
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -101,13 +101,14 @@ _ENDED_MEANWHILE: Final = "another client may have changed, replaced or deleted 
 _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
 
-class Redo(NamedTuple):
-    """A put that must be written again in its second round."""
+class Redo:
+    """A put that must be written again in its second round. It removes only the elements that the clock in `keeps`
+    covers, or all elements if `keeps` is None."""
 
-    own: Sibling
-    seen: Context
-    keeps: VersionVector | None
-    """The put removes only the elements that this clock covers. With None, it removes all."""
+    def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
+        self.own = own
+        self.seen = seen
+        self.keeps = keeps
 
 
 def _result_beside_others(

@@ -5,8 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from quorate.dynamo.quorum.requests import Collection, GetResult
-from quorate.dynamo.versions.record import Context, Element, Record, Sibling
-from quorate.dynamo.versions.record_types import VersionVector
+from quorate.dynamo.versions.record import Context, Element, Record
 from quorate.node.crdt.elements import (
     COUNTER,
     EXPIRY,
@@ -18,7 +17,6 @@ from quorate.node.crdt.elements import (
     with_counter,
 )
 from quorate.node.crdt.sums import (
-    context_resets_in,
     effective_resets,
     register_totals_in,
     totals_in,
@@ -29,7 +27,7 @@ from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.expiry.strings import kind_of
 from quorate.node.pages.layout import hidden_before, paged_in
 from quorate.node.versions.algebra import live_siblings
-from quorate.node.versions.contexts import client_context, context_after, context_of, with_shown
+from quorate.node.versions.contexts import client_context, context_of, with_shown
 from quorate.storage.element_types import Expiry
 
 
@@ -75,12 +73,6 @@ def written_context(record: Record | None, name: int) -> Context:
         return context_of(record, name)
     is_counter = bool(record.elements) and record.elements[-1].name <= COUNTER
     return context_with_totals(record, name, True) if is_counter else client_context(record, name)
-
-
-def put_context(record: Record, seen: VersionVector, own: Sibling | None, name: int) -> Context:
-    """The context after a put, including the counter resets that the next put must keep (`node.crdt.sums`)."""
-    context = context_after(record, seen, own, name)
-    return replace(context, marks=context_resets_in(record.elements)) if record.elements else context
 
 
 def record_of(found: GetResult) -> Record | None:

@@ -23,6 +23,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import hint_key, unpack_hint
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.waits import Wait, admission, pause, run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.pages.layout import paged_bytes, paged_rows, roots_in
 from quorate.node.pages.page_log import LOGS
@@ -45,14 +46,11 @@ _LOG_WAITS_MAX: Final = 100
 _LOG_WAIT_MS: Final = 250
 
 
-class PageCollector:
+class PageCollector(Component):
     """One node's garbage collector for pages. It is idle until the node has any."""
 
     def __init__(self, node: NodeContext, transfer: PageTransfer) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._load = node.load
-        self._storage = node.storage
+        super().__init__(node)
         self._store = node.storage.pages
         self._transfer = transfer
         self._runs = False
@@ -72,9 +70,9 @@ class PageCollector:
     def _begin(self) -> None:
         if not self._runs:
             self._runs = True
-            run(self._follow_writes(), lambda _: None)
-            run(self._walk(), lambda _: None)
-            run(PageWriter(self._ports, self._store, self._held_roots, self._is_on).run(), lambda _: None)
+            run(self._follow_writes())
+            run(self._walk())
+            run(PageWriter(self._ports, self._store, self._held_roots, self._is_on).run())
 
     def _is_on(self) -> bool:
         return not self._stopped and not self._read_only_mode.broken

@@ -29,6 +29,7 @@ from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import pause, run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.pages.members import TOO_MUCH
 from quorate.node.pages.messages import PagesAsk, PagesOffer, PagesReply
@@ -48,14 +49,11 @@ _Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
 """A queued fetch: the roots, the member to ask first (0: any), the callback, and any record to merge afterwards."""
 
 
-class PageTransfer:
+class PageTransfer(Component):
     """Serves this node's pages to peers, and fetches the pages that it lacks."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
+        super().__init__(node)
         self._store = store = node.storage.pages
         self._waiting: dict[bytes, deque[_Fetch]] = {}
         """The queue of fetches for each storage key. The first one is running."""
@@ -200,19 +198,16 @@ class PageTransfer:
                     children = [child for encoded in found.values() for child in children_in(encoded)]
                     if not found or not await complete(children) or self._read_only_mode.reason:
                         return False
-                    self._put(key, found, children, staged)
+                    self._store.put_all(key, list(found), list(found.values()), children)
+                    staged.update(dict.fromkeys(found))
+                    for child in children:
+                        staged.pop(child, None)
             return True
 
         try:
             return await complete(roots)
         except (StorageError, msgspec.DecodeError):
             return False
-
-    def _put(self, key: bytes, found: dict[bytes, bytes], children: list[bytes], staged: dict[bytes, None]) -> None:
-        self._store.put_all(key, list(found), list(found.values()), children)
-        staged.update(dict.fromkeys(found))
-        for child in children:
-            staged.pop(child, None)
 
     def reaches_other_replicas(self, key: bytes) -> bool:
         """True if `key` has other replicas, and all of them are reachable."""
