@@ -493,7 +493,7 @@ class Node:
 
     def _make_indexes(self) -> None:
         decisions = self.ring_service.decisions
-        self.indexes = IndexService(self.coordinator, self.scanner, self.rings, decisions, self.on_disk_failed)
+        self.indexes = IndexService(self.coordinator, self.scanner, decisions, self.on_disk_failed)
         self.notifications = NotificationService(self.coordinator, decisions)
         self.ring_service.on_ring += [self.indexes.on_ring, self.newcomers.on_ring, self.notifications.on_ring]
 

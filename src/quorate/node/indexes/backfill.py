@@ -16,6 +16,7 @@ from quorate.base.keyspace import bucket_prefixes, prefix_end
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.net.waits import admission, pause, run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.indexes.builds import BUILD_BYTES, DONE, ROWS, Build
 from quorate.node.indexes.entries import IndexEntries
@@ -28,12 +29,11 @@ REMOVED_ROWS_MAX: Final = 256
 RETRY_MS: Final = 5_000
 
 
-class Backfill:
+class Backfill(Component):
     """A node's background task that builds indexes. It runs only while there is work."""
 
     def __init__(self, node: NodeContext, entries: IndexEntries) -> None:
-        self._ports = node.ports
-        self._node = node
+        super().__init__(node)
         self._entries = entries
         self._running = self._again = self._stopped = False
         entries.on_work = self.wake
@@ -50,7 +50,7 @@ class Backfill:
         self._again = True
         if not self._running:
             self._running = True
-            run(self._work(), lambda _: None)
+            run(self._work())
 
     async def _work(self) -> None:
         await pause(self._ports, 0)

@@ -24,6 +24,7 @@ from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.net.dispatch import ignoring_age
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.indexes.backfill import RECORDS_PER_OPERATION, RETRY_MS
 from quorate.node.indexes.coverage import complete, uncovered
@@ -39,14 +40,11 @@ BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate 
 _WAKING_LEVEL: Final = 10
 
 
-class Feeds:
+class Feeds(Component):
     """A node's part in change feeds: it asks the other members for their lists, and answers their requests."""
 
     def __init__(self, node: NodeContext, scanner: Scanner, entries: IndexEntries) -> None:
-        self._node = node
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
+        super().__init__(node)
         self._scanner = scanner
         self._entries = entries
         self._running = self._stopped = False
@@ -143,7 +141,7 @@ class Feeds:
             self._wake(bucket)
         if not self._running and self._feeds():
             self._running = True
-            run(self._run_timers(), lambda _: None)
+            run(self._run_timers())
 
     def stop(self) -> None:
         self._stopped = True

@@ -21,13 +21,13 @@ from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.messages import IndexAsk, IndexReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, merged
 from quorate.node.listing.scanner import Scanner
-from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.store import partitions_of_segment
 
 ATTEMPTS_MAX: Final = 3
@@ -41,16 +41,12 @@ PRUNED_MAX: Final = 256
 BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
 
 
-class Lookup:
+class Lookup(Component):
     """Asks the replicas for the entries of an index, and answers such requests from other nodes."""
 
-    def __init__(self, node: NodeContext, scanner: Scanner, rings: CurrentRing, entries: IndexEntries) -> None:
-        self._node = node
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
+    def __init__(self, node: NodeContext, scanner: Scanner, entries: IndexEntries) -> None:
+        super().__init__(node)
         self._scanner = scanner
-        self._rings = rings
         self._entries = entries
         self._peers.dispatch.register({IndexAsk: self._on_ask, IndexReply: self._peers.dispatch.on_reply})
 

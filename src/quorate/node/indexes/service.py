@@ -11,6 +11,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.answers import answers
 from quorate.net.waits import run
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.indexes.backfill import Backfill
 from quorate.node.indexes.declarations import FEED, Index, IndexChange, changed, feed_in
@@ -21,7 +22,6 @@ from quorate.node.indexes.lookup import Lookup
 from quorate.node.indexes.messages import IndexProgressAsk, IndexProgressReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
 from quorate.node.listing.scanner import Scanner
-from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 
@@ -30,25 +30,21 @@ PROGRESS_TIMEOUT_MS: Final = 500
 Reply = Callable[[IndexesDocument | Failure], None]
 
 
-class IndexService:
+class IndexService(Component):
     """Runs one node's index queries, index builds and change feeds. The constructor may raise `StorageError`."""
 
     def __init__(
         self,
         node: NodeContext,
         scanner: Scanner,
-        rings: CurrentRing,
         decisions: RingDecisions,
         on_disk_failed: Callable[[StorageError], None],
     ) -> None:
-        self._ports = node.ports
-        self._view = node.view
-        self._peers = node.peers
-        self._rings = rings
+        super().__init__(node)
         self._decisions = decisions
         self._on_disk_failed = on_disk_failed
         self._entries = IndexEntries(self._ports, self._view, node.storage, on_disk_failed)
-        self._lookup = Lookup(node, scanner, rings, self._entries)
+        self._lookup = Lookup(node, scanner, self._entries)
         self._feeds = Feeds(node, scanner, self._entries)
         self.backfill = Backfill(node, self._entries)
         dispatch = self._peers.dispatch

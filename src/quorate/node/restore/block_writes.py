@@ -21,6 +21,7 @@ from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.repair.blocks import Block, BlockMerge
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together
+from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.restore.messages import BlockReply, WriteBlock
 
@@ -35,18 +36,12 @@ class _Refused(Exception):
         self.status = status
 
 
-class BlockWrites:
+class BlockWrites(Component):
     """Sends blocks of records to replicas, and stores the blocks that other members send."""
 
     def __init__(self, node: NodeContext) -> None:
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
+        super().__init__(node)
         self._transfers = node.load.transfers
-        self._rings = node.rings
-        self._storage = node.storage
-        self._bootstrap = node.bootstrap
         self._waiting = 0
         node.peers.dispatch.register({WriteBlock: self._on_block, BlockReply: node.peers.dispatch.on_reply})
 

@@ -42,6 +42,7 @@ from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.buckets.bucket_epochs import NOT_STAGED
 from quorate.node.buckets.conversion import without_revived
 from quorate.node.buckets.conversion_rules import revives_elements, settled
+from quorate.node.component import Component
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, encode_register, trace_in
 from quorate.node.context import NodeContext
@@ -70,19 +71,13 @@ because the restore may be meant to refill it."""
 _BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
 
 
-class Restoring:
+class Restoring(Component):
     """Implements `node.store.Store.begin_restore`, `restore` and `hold_writes`."""
 
     def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
         self._blocks = BlockWrites(node)
         self._streamer = RangeStreamer(node.parts)
-        self._ports = node.ports
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._peers = node.peers
-        self._load = node.load
-        self._storage = node.storage
-        self._node = node
         self._cross_region = node.cross_region
         self._batches = 0
 
