@@ -69,7 +69,7 @@ from quorate.server.network.certificates import ClientTls, PeerCertificate, peer
 from quorate.server.network.client_ports import BACKLOG, Port, bind, drain, open_port
 from quorate.server.network.logins import make_logins
 from quorate.server.runtime.compactor import Compactor, follow_backlog
-from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
+from quorate.server.runtime.output import EventWriter, log_as
 from quorate.server.runtime.recorder import LoopLag, Recorder
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
@@ -109,7 +109,7 @@ def run_node(
 
     def upgrade(locked: DataDirectory) -> None:
         if (identity := locked.identity()) is not None:
-            _log_as(configuration, identity.name, attached)
+            log_as(configuration, identity.name, attached)
         upgrade_directory(configuration, locked)
 
     directory = DataDirectory.open(Path(configuration.data), prepare=upgrade)
@@ -154,7 +154,7 @@ def _start(
     if joins and joined is None:
         return 0
     standing = identify(settled, directory, joined)
-    _log_as(configuration, standing.identity.name, attached)
+    log_as(configuration, standing.identity.name, attached)
     tls = ClientTls.configured(configuration)
     if others and not joins:
         tls_of_peers, secret = peer_tls(configuration), configuration.secret
@@ -197,7 +197,7 @@ class NodeProcess:
         self._supervision: Supervision | None = None
         self._configuration = configuration
         self._reloading = Reloading(configuration, load)
-        self._reloading.apply.append(lambda now: _log_as(now, standing.identity.name, attached))
+        self._reloading.apply.append(lambda now: log_as(now, standing.identity.name, attached))
         self._standing = standing
         self._directory = directory
         self._attached = attached
@@ -595,11 +595,6 @@ def _record_activity(node: Node, resp: RespServer, http: HttpServer, backups: Ba
     resp.activity = http.activity = recorder.reports
     resp.measures, http.command_log = node.measures, resp.command_log
     return recorder
-
-
-def _log_as(configuration: NodeConfiguration, name: str, attached: bool) -> None:
-    log_format = configuration.log_format
-    set_up_logging(log_name(name, attached, log_format), log_format, configuration.log_level)
 
 
 def _member_of(node: Node) -> Member | None:

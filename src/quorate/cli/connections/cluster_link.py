@@ -74,21 +74,18 @@ class ClusterLink:
         self._addresses = [address for other in others for address in (here, other)] or [here]
         return document
 
-    def until(
-        self, done: Callable[[dict[str, Any]], bool], command: str, version: int, patience_s: float | None = None
-    ) -> dict[str, Any]:
+    def until(self, done: Callable[[dict[str, Any]], bool], command: str, version: int) -> dict[str, Any]:
         """Repeat `command` until `done` accepts a reply, and return that reply.
 
         Replies of a ring older than `version`, or than the newest ring seen, are ignored. Raises `Unavailable` if no
-        node responds for `patience_s`.
+        node responds for `PATIENCE_S`.
         """
-        limit_s = PATIENCE_S if patience_s is None else patience_s
         heard_at = time.monotonic()
         while True:
             try:
                 document: dict[str, Any] = self.question(command)
             except Unavailable:
-                if time.monotonic() - heard_at > limit_s:
+                if time.monotonic() - heard_at > PATIENCE_S:
                     raise
             else:
                 heard_at = time.monotonic()

@@ -60,8 +60,15 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
     On Ctrl-C it reports that the plan continues, and raises `KeyboardInterrupt`.
     """
     plan, progress = document["plan"], PlanProgress()
-    shown: dict[str, bool] = {}
-    _warn(document, shown)
+    reported: set[str] = set()
+
+    def warn_of_obstacles(found: dict[str, Any]) -> None:
+        for obstacle in found.get("blocked", []):
+            if obstacle not in reported:
+                reported.add(obstacle)
+                click.secho(obstacle, fg="yellow", err=True)
+
+    warn_of_obstacles(document)
     try:
         link.learn_members()
         if sys.stderr.isatty():
@@ -70,7 +77,7 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
 
             def ended(found: dict[str, Any]) -> bool:
                 if found["plan"] == plan:
-                    _warn(found, shown)
+                    warn_of_obstacles(found)
                     show_bar(*progress.told(found, time.monotonic()))
                 return bool(found["plan"] != plan)
 
@@ -81,14 +88,6 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
             err=True,
         )
         raise
-
-
-def _warn(document: dict[str, Any], shown: dict[str, bool]) -> None:
-    """Report each unreachable node that the plan needs, once."""
-    for obstacle in document.get("blocked", []):
-        if obstacle not in shown:
-            shown[obstacle] = True
-            click.secho(obstacle, fg="yellow", err=True)
 
 
 def print_transfers(document: dict[str, Any]) -> None:

@@ -120,7 +120,8 @@ class Supervisor:
                 self._changed.clear()
                 if not announced and self._connected():
                     announced = True
-                    self._report_ready()
+                    self._event("ready", nodes={child.spec.name: child.listen["client"] for child in self._living()})
+                    self._announce(self._living())
                 if not announced_waiting and self._waiting():
                     announced_waiting = True
                     self._announce_waiting(self._waiting())
@@ -196,23 +197,19 @@ class Supervisor:
                 event: dict[str, Any] = json.loads(line)
             except ValueError:
                 continue
-            if event.get("event") == "ready":
-                child.ready = True
-                child.listen = {what: event[what] for what in ("client", "http", "peer")}
-                self._event("node", **{name: value for name, value in event.items() if name != "event"})
-            elif event.get("event") == "waiting":
-                child.waits_at = event["member"]
-                self._event("waiting", **{name: value for name, value in event.items() if name != "event"})
-            elif event.get("event") == "control":
-                self._group.create_task(self._control.answer(child, event))
-            elif event.get("event") == "peers":
-                child.peers = set(event["connected"])
+            match event.pop("event", None):
+                case "ready":
+                    child.ready = True
+                    child.listen = {what: event[what] for what in ("client", "http", "peer")}
+                    self._event("node", **event)
+                case "waiting":
+                    child.waits_at = event["member"]
+                    self._event("waiting", **event)
+                case "control":
+                    self._group.create_task(self._control.answer(child, event))
+                case "peers":
+                    child.peers = set(event["connected"])
             self._changed.set()
-
-    def _report_ready(self) -> None:
-        living = self._living()
-        self._event("ready", nodes={child.spec.name: child.listen["client"] for child in living})
-        self._announce(living)
 
     def _report_end(self, child: Child, code: int) -> None:
         name = child.spec.name

@@ -131,7 +131,8 @@ def create_command(
         "seconds": round(time.monotonic() - began, 1),
     }
     if document["covered"] and "not_in_region" not in document:
-        _record([member for member in everyone if member["name"] not in silent], cluster, backup_id)
+        with ThreadPoolExecutor(NODES_AT_ONCE) as pool:
+            list(pool.map(partial(_record, cluster, backup_id), [one for one in everyone if one["name"] not in silent]))
     if keep is not None and document["covered"]:
         done = [member for member in members if parts[member["name"]]["state"] == "done"]
         document |= _prune(done, cluster, path, keep, backup_id)
@@ -206,15 +207,10 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
     }
 
 
-def _record(members: list[dict[str, Any]], cluster: Cluster, backup_id: str) -> None:
-    """Have the members store the time of this good backup. Monitoring uses the latest time that any of them has."""
-
-    def send(member: dict[str, Any]) -> None:
-        with suppress(QuorateError):  # It is down, or runs 0.10.
-            cluster.at(member).document("KV.BACKUP", "DONE", backup_id)
-
-    with ThreadPoolExecutor(NODES_AT_ONCE) as pool:
-        list(pool.map(send, members))
+def _record(cluster: Cluster, backup_id: str, member: dict[str, Any]) -> None:
+    """Have `member` store the time of this good backup. Monitoring uses the latest time that any member has."""
+    with suppress(QuorateError):  # It is down, or runs 0.10.
+        cluster.at(member).document("KV.BACKUP", "DONE", backup_id)
 
 
 def _prune(members: list[dict[str, Any]], cluster: Cluster, path: str, keep: int, good_id: str) -> dict[str, Any]:

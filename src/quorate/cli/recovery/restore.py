@@ -320,7 +320,16 @@ def _members(backup: Backup, cluster: Cluster) -> list[dict[str, Any]]:
     """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
     with cluster.link() as link:
         level = int(link.document("KV.STATUS").get("feature_level", FIRST_LEVEL))
-        _check_level(backup, level)
+        if level < FEATURE_LEVEL_MIN:
+            raise CallerError(
+                f"the cluster has feature level {level}, and this version restores into level {FEATURE_LEVEL_MIN} or "
+                "above. Upgrade the cluster, or restore with the version that its nodes run"
+            )
+        if level < backup.feature_level:
+            raise CallerError(
+                f"backup {backup.id} needs feature level {backup.feature_level}, and the cluster has level {level}. "
+                "Upgrade all nodes, then run `quorate level raise`"
+            )
         return list(link.document("KV.RING")["members"])
 
 
@@ -341,19 +350,6 @@ def _states(backup: Backup, members: list[dict[str, Any]], cluster: Cluster, buc
             advice = "A restore needs all nodes: start it, or remove it from the cluster"
             raise Unavailable(f"{member['name']}: {error}. {advice}") from None
     return states
-
-
-def _check_level(backup: Backup, level: int) -> None:
-    if level < FEATURE_LEVEL_MIN:
-        raise CallerError(
-            f"the cluster has feature level {level}, and this version restores into level {FEATURE_LEVEL_MIN} or "
-            "above. Upgrade the cluster, or restore with the version that its nodes run"
-        )
-    if level < backup.feature_level:
-        raise CallerError(
-            f"backup {backup.id} needs feature level {backup.feature_level}, and the cluster has level {level}. "
-            "Upgrade all nodes, then run `quorate level raise`"
-        )
 
 
 class _Loader:

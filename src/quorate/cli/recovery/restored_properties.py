@@ -181,16 +181,13 @@ def restore_users(users: Users, link: Link) -> list[str]:
     for name in added:
         user = users[name]
         change = msgspec.json.encode(UserChange(user.read, user.write, user.admin))
-        for password in user.passwords or [_unusable_password()]:
+        unusable = PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
+        for password in user.passwords or [unusable]:
             text = f"{password.kind}:{password.salt.hex()}:{password.digest.hex()}"
             link.document("KV.USER", "SET", name, change, text, write=True)
         if not user.passwords:
             click.echo(f"user {name}: this backup has no passwords. Run `quorate user password {name}`", err=True)
     return added
-
-
-def _unusable_password() -> PasswordHash:
-    return PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
 
 
 def restore_indexes(table: IndexTable, source: bytes, target: bytes, cluster: Cluster) -> None:

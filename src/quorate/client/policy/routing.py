@@ -117,10 +117,9 @@ class Node:
         elif not self.failures:
             self.suspected = distance_ms >= FAR_MS
 
-    def connect_ms(self, attempt_ms: float, trips: int = 3) -> float:
-        """Return the time limit for connecting, which takes `trips` round trips, in an attempt limited to
-        `attempt_ms`."""
-        return max(attempt_ms, trips * self.distance_ms + ATTEMPT_TIMEOUT_MIN_MS)
+    def connect_ms(self, attempt_ms: float) -> float:
+        """Return the time limit for connecting, which takes three round trips, within an attempt of `attempt_ms`."""
+        return max(attempt_ms, 3 * self.distance_ms + ATTEMPT_TIMEOUT_MIN_MS)
 
     def probe_ms(self) -> float:
         """Return the time limit of a probe. It grows with each failure, because the node may be farther than

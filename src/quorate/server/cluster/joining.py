@@ -56,7 +56,7 @@ from quorate.server.directory.data_directory import (
 )
 from quorate.server.network.certificates import ClientTls, peer_tls
 from quorate.server.network.client_ports import bind
-from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
+from quorate.server.runtime.output import EventWriter, log_as
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 
 log = logging.getLogger("quorate.server")
@@ -84,8 +84,7 @@ def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory
     `StartupError`."""
     application = prepare(configuration, directory)
     candidacy = application.candidacy
-    log_format = configuration.log_format
-    set_up_logging(log_name(candidacy.name, attached, log_format), log_format, configuration.log_level)
+    log_as(configuration, candidacy.name, attached)
     tls = ClientTls.configured(configuration)
     directory.stand(Candidate(candidacy.id, candidacy.name, candidacy.key))
 

@@ -24,6 +24,7 @@ from functools import partial
 from typing import Any
 
 from quorate.base.plain_text import printable
+from quorate.server.configuration import NodeConfiguration
 
 STDOUT, STDERR = 1, 2
 REQUEST_ID = "request_id"
@@ -116,7 +117,7 @@ class LogHandler(logging.Handler):
         if request_id:
             text += f" (request {request_id})"
         if record.exc_info:
-            text += "\n" + self._trace(record)
+            text += "\n" + logging.Formatter().formatException(record.exc_info)
         return f"{moment}.{int(record.msecs):03d}Z {record.levelname.lower():7} {self._prefix}{printable(text)}"
 
     def _json_line(self, record: logging.LogRecord) -> str:
@@ -132,21 +133,14 @@ class LogHandler(logging.Handler):
         if request_id := getattr(record, REQUEST_ID, ""):
             fields["request_id"] = request_id
         if record.exc_info:
-            fields["exception"] = self._trace(record)
+            fields["exception"] = logging.Formatter().formatException(record.exc_info)
         return json.dumps(fields)
 
-    def _trace(self, record: logging.LogRecord) -> str:
-        assert record.exc_info
-        return (self.formatter or logging.Formatter()).formatException(record.exc_info)
 
-
-def log_name(name: str, attached: bool, log_format: str) -> str:
-    """Return the node's name for log lines, or "" if its parent process adds the name to text lines itself."""
-    return "" if attached and log_format == "text" else name
-
-
-def set_up_logging(name: str, log_format: str = "text", log_level: str = "info") -> None:
-    """Send everything from `log_level` up to stderr, with the node's name unless that is empty, as `text` or `json`."""
+def log_as(configuration: NodeConfiguration, name: str, attached: bool) -> None:
+    """Send the log to stderr under the node's `name`. The parent of an `attached` node adds that to text lines."""
+    as_json = configuration.log_format == "json"
+    handler = LogHandler(name if as_json or not attached else "", as_json)
     logging.raiseExceptions = False
-    logging.basicConfig(level=log_level.upper(), handlers=[LogHandler(name, log_format == "json")], force=True)
+    logging.basicConfig(level=configuration.log_level.upper(), handlers=[handler], force=True)
     sys.stderr.flush()
