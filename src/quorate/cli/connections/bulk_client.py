@@ -53,7 +53,6 @@ class ClusterAccess:
 
     async def __aenter__(self) -> ClusterAccess:
         await self.calls.start()
-        self.cluster_id = self.calls.cluster_id
         return self
 
     async def __aexit__(self, *_: object) -> None:

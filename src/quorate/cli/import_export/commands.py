@@ -180,7 +180,7 @@ def _import_rows(
             rows.bucket_ttl = not rows.has_expiries() if bucket_ttl is None else bucket_ttl
         wanted = Progress(bucket, key_field, fingerprint(source), rows.offset, rows.line)
         async with ClusterAccess(*cluster, patience.attempt_ms) as access:
-            wanted.cluster_id = access.cluster_id
+            wanted.cluster_id = access.calls.cluster_id
             journal = Journal.open(journal_path, rejects_path, wanted, restart, fingerprint(source, format_1=True))
             if isinstance(rows, ExportRows) and rows.bucket_ttl and bucket_ttl is None:
                 await _announce_ttl(access, name, file)

@@ -139,7 +139,7 @@ def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> 
 
 async def _cluster_id(settings: Settings) -> str:
     async with ClusterAccess(*settings.cluster, CONNECT_TIMEOUT_S * 1000) as access:
-        return access.cluster_id
+        return access.calls.cluster_id
 
 
 def _target(settings: Settings, database: int) -> Server:
