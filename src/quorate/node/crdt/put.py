@@ -48,15 +48,15 @@ class Forwarder:
     def __init__(self, send: Callable[[int, PeerMessage], bool], member: int, number: int) -> None:
         self._send = send
         self.member = member
-        self._number = number
+        self.number = number
         self.has_result = False
 
     def __call__(self, result: Any) -> None:
         if not self.has_result:
-            self._send(self.member, ForwardReply(self._number, result))
+            self._send(self.member, ForwardReply(self.number, result))
 
     def send_early(self, write_id: int, result: PutResult) -> bool:
-        return self._send(self.member, EarlyResult(self._number, write_id, result))
+        return self._send(self.member, EarlyResult(self.number, write_id, result))
 
 
 class ElementPut(ExtendedPut):

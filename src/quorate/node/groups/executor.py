@@ -11,6 +11,7 @@ from functools import partial
 
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure, FailureKind
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.dynamo.versions.record import Actor, Record
 from quorate.node.buckets.live_buckets import LiveBuckets
@@ -20,6 +21,7 @@ from quorate.node.consensus.register_values import RegisterValue, Result
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_UNCHANGED, long_write_ms
 from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.crdt.put import Forwarder
 from quorate.node.groups.commits import NEEDS_INTENTS, apply_all, may_commit_together, others_of
 from quorate.node.groups.key_writes import KeyWrite, is_group_ballot, latest_record
 from quorate.node.groups.leader import Leader, Reply
@@ -30,7 +32,7 @@ from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, p
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.lock_table import LockTable
-from quorate.node.transactions.protocol import APPLY, COMMIT_ALL, is_speculative, needs_sync
+from quorate.node.transactions.protocol import APPLY, COMMIT_ALL, is_repeatable, is_speculative, needs_sync
 from quorate.node.transactions.traces import ANY, WRITTEN
 
 
@@ -199,7 +201,9 @@ class Executor:
             if request.condition == IF_UNCHANGED and origin != self._node.ports.number:
                 leader.keep_current(origin)
         self._node.load.in_flight += 1
-        leader.hold(Reply(key, one, (keys or [key]) if has_written else []), synced, origin)
+        reply = Reply(key, one, (keys or [key]) if has_written else [])
+        reply.sender = _repeating_sender(one)
+        leader.hold(reply, synced, origin)
 
     # --- records ---
 
@@ -268,6 +272,18 @@ class Executor:
             node.ports.scheduler.call_soon(partial(self._resume, job))
 
         precompute(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_precomputed)
+
+
+def _repeating_sender(one: WaitingRequest) -> Forwarder | None:
+    """The node that has forwarded a request that succeeded, if it may send it again. Repeats get no early reply."""
+    sender, request = one.reply, one.request
+    if not isinstance(sender, Forwarder) or type(one.outcome) not in (GetResult, PutResult):
+        return None
+    if not isinstance(request, PutRequest):
+        return sender
+    delivery = request.delivery
+    is_first = delivery is not None and delivery.member == sender.member and not delivery.attempt
+    return sender if is_first and is_repeatable(request.step) else None
 
 
 def _needs_sync(one: WaitingRequest) -> bool:

@@ -4,16 +4,24 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import takewhile
-from typing import Any
+from typing import Any, Final
 
 from quorate.base.errors import PeerError
+from quorate.base.failure import Failure
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.consensus.registers import ROUND_MAX
 from quorate.node.context import NodeContext
 from quorate.node.groups.messages import Accept, Accepted, Entry, GroupMessage, Prepare, Promise
 from quorate.node.groups.tail import Tail, is_same_term
 from quorate.node.pages.layout import may_be_paged
+from quorate.storage.commit_queue import no_waiter
+
+UNCONFIRMED_PUT: Final = Failure("unknown", "this node could not store the write that the leader has made for it")
+UNCONFIRMED_GET: Final = Failure("unavailable", "this node could not confirm the leader's answer")
+"""These take the place of an early reply (`leader`) that does not hold. The request is then repeated."""
 
 
 def check_term(member: int, term: Ballot, ring_version: int) -> None:
@@ -63,11 +71,25 @@ class Follower:
         """Raise the floor as an accepted message says, and acknowledge it."""
         if tail.has(message.floor):
             self._store.raise_floor(tail, message.floor)
-        acknowledge = partial(self._acknowledge, member, message, tail, tail.last)
+        is_whole = tail.last.step >= message.previous.step + len(message.entries)
+        if message.replies:
+            self._commits.wait(False, self._pass_on_if_stored, (member, message, is_whole))
         if message.syncs:
-            self._store.sync(tail, acknowledge)
+            self._store.sync(tail, partial(self._acknowledge, member, message, tail, tail.last))
+        elif message.wants_answer or not is_whole:
+            self._commits.wait(False, _call_if_stored, partial(self._acknowledge, member, message, tail, tail.last))
         else:
-            self._commits.wait(False, _call_if_stored, acknowledge)
+            self._commits.wait(False, no_waiter, None)
+
+    def _pass_on_if_stored(self, accepted: tuple[int, Accept, bool], durable: bool) -> None:
+        member, message, is_whole = accepted
+        self.pass_on(member, message, is_whole and durable)
+
+    def pass_on(self, member: int, message: Accept, is_stored: bool) -> None:
+        """Give the early replies in `message` to the requests that wait for them."""
+        for reply in message.replies:
+            failure = UNCONFIRMED_GET if type(reply.result) is GetResult else UNCONFIRMED_PUT
+            self._node.peers.dispatch.on_reply(member, reply if is_stored else ForwardReply(reply.id, failure), 0.0)
 
     def _acknowledge(self, member: int, message: Accept, tail: Tail, last: Ballot) -> None:
         synced, applied = (tail.synced.step, tail.synced_applied) if is_same_term(tail.synced, last) else (0, 0)

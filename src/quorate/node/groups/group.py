@@ -17,11 +17,10 @@ from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.groups.executor import Executor, Job, fail, lacking_majority
 from quorate.node.groups.handover import Copier, copy_targets
 from quorate.node.groups.key_writes import latest_record
-from quorate.node.groups.leader import Leader, Reply, Round
+from quorate.node.groups.leader import Leader, Reply, Round, answer
 from quorate.node.groups.messages import Drained
 from quorate.node.groups.tail import Fate, Tail
 from quorate.node.path import WITH_CONFLICTS
-from quorate.node.requests import PutRequest
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.lock_table import LockTable
 
@@ -74,6 +73,7 @@ class Group:
             return False
         is_moving = node.view.ring.transition is not None or bool(node.view.metadata.switching)
         self._copier = Copier(node, leader, self._on_progress) if is_moving else None
+        leader.answers_early &= not is_moving  # A write must then reach the new replicas before its reply.
         self.leader, self.term_ms = leader, node.ports.clock.monotonic_ms()
         node.ports.count("group_takeovers")
         self._prepare(leader)
@@ -232,8 +232,7 @@ class Group:
     def _answer(self, key: bytes, one: WaitingRequest) -> None:
         node, outcome = self._node, one.outcome
         if not isinstance(outcome, Blocked):
-            (node.load.measures.puts if isinstance(one.request, PutRequest) else node.load.measures.gets)["ok"] += 1
-            one.answer(outcome)
+            answer(node, one)
             return
         register = latest_record(node.storage.registers, self.tail, self.leader, key).register
         if register is not None and register.pending is not None and register.pending.intent == outcome.intent:

@@ -7,6 +7,10 @@ entry. Requests run as soon as it has the promises.
 until a majority has answered the next `Accept`. Only as many followers as that needs get it at once. The others get
 several entries together after `LAZY_MS`, which also covers for a follower that has become slow.
 
+*Early replies.* Of three voters, the leader and the follower that has forwarded a request are a majority. So the reply
+travels in the `Accept`, and the follower passes it on once it has stored the entry. That takes two messages in all. If
+the follower cannot accept, it repeats the request.
+
 *Checkpoints.* Every `CHECKPOINT_MS`, the voters apply the stable entries and sync their disks. The floor then rises.
 """
 
@@ -17,12 +21,15 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.limits import MIB
+from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.groups.messages import Accept, Accepted, Entry, Prepare, Promise
+from quorate.node.crdt.put import Forwarder
+from quorate.node.groups.messages import REPLIES_MAX, Accept, Accepted, Entry, Prepare, Promise
 from quorate.node.groups.tail import Tail, is_same_term, numbered
 from quorate.node.pages.messages import PagesPush
+from quorate.node.requests import PutRequest
 
 LAZY_MS: Final = 10.0
 CHECKPOINT_MS: Final = 100.0
@@ -33,6 +40,9 @@ TAIL_BYTES_MAX: Final = 16 * MIB
 """Requests wait while a tail is larger. With one more record, a whole tail still fits into one message."""
 UNAPPLIED_KEYS_MAX: Final = 2_048
 """Requests also wait while this many keys are not applied, because a voter applies them without a pause."""
+RESPONSIVE_MS: Final = 250.0
+"""A follower gets early replies for this long after it has accepted a message. Checkpoints renew that."""
+EARLY_BYTES_MAX: Final = 1 * MIB
 READ_ONLY_MS: Final = 1_000.0
 """For this long after a follower has said that its disk is full, it is sent no new records."""
 
@@ -45,6 +55,13 @@ class Reply:
         self.request = request
         self.written = written
         """The storage keys that the request has written."""
+        self.sender: Forwarder | None = None
+        """The node that has forwarded the request, if it can repeat it. It may then get an early reply."""
+
+
+def answer(node: NodeContext, one: WaitingRequest) -> None:
+    (node.load.measures.puts if isinstance(one.request, PutRequest) else node.load.measures.gets)["ok"] += 1
+    one.answer(one.outcome)
 
 
 class Round:
@@ -70,8 +87,10 @@ class _Follower:
         self.refusals = 0
         self.wanted = 0
         """The follower's readers wait until it learns that this entry is stable."""
-        self.eager_until_ms = self.read_only_until_ms = 0.0
+        self.eager_until_ms = self.read_only_until_ms = self.responsive_until_ms = 0.0
         self.asked_to_sync = 0
+        self.replies: list[ForwardReply] = []
+        """The early replies for its next `Accept`."""
 
 
 class Leader:
@@ -102,6 +121,7 @@ class Leader:
         self._records_bytes = 0
         self._needs_sync = self._has_transaction = self._is_open = False
         self._origin = 0
+        self.answers_early = self.majority == 2
         self._pushes: dict[int, list[PagesPush]] = {}
         """For each entry, its new pages of large collections. They are sent ahead of it."""
         self._serial = self._sync_up_to = self._synced_by_majority = self._own_sync = 0
@@ -213,7 +233,7 @@ class Leader:
         """Send `member` the entries that it lacks now, because it is about to read them."""
         for follower in self._followers:
             if follower.number == member and self.first and follower.sent < self.tail.last.step:
-                self._send(follower, False, False)
+                self._send(follower, False, False, wants_answer=False)
 
     def _seal(self) -> None:
         """Close the next entry, and begin its round."""
@@ -224,6 +244,9 @@ class Leader:
             if not tail.entries:
                 self._checkpoint_ms = now_ms + CHECKPOINT_MS
             self._store.append(tail, Entry(self.ballot, self.records, self._needs_sync, self._has_transaction))
+        if self.answers_early:
+            self._answer_early(now_ms)
+        needs_round = bool(self._replies or self._synced_replies)
         if self._replies:
             self._rounds.append(Round(self._serial + 1, tail.last, self._replies, now_ms))
         if self._synced_replies:
@@ -232,10 +255,33 @@ class Leader:
         written, registers = self.records, self._node.storage.registers
         self.records, self._replies, self._synced_replies, self._records_bytes = {}, [], [], 0
         self._needs_sync = self._has_transaction = self._is_open = False
-        self._replicate(self._fastest())
+        self._replicate(self._fastest() if needs_round else [])
         for key in written if registers.watched else ():
             if key in registers.watched:
                 registers.on_watched(key)
+
+    def _answer_early(self, now_ms: float) -> None:
+        """Move replies from the next round into the `Accept`s of the followers that wait for them."""
+        load, size_bytes = self._node.load, 0
+        for follower in self._followers:
+            if follower.refusals or not follower.read_only_until_ms < now_ms < follower.responsive_until_ms:
+                continue
+            others: list[Reply] = []
+            for reply in self._replies:
+                one, sender = reply.request, reply.sender
+                if sender is None or sender.member != follower.number or one.answered:
+                    others.append(reply)
+                    continue
+                early = ForwardReply(sender.number, one.outcome)
+                size_bytes += early.weigh()
+                if size_bytes > EARLY_BYTES_MAX or len(follower.replies) == REPLIES_MAX:
+                    others.append(reply)
+                    continue
+                follower.replies.append(early)
+                sender.has_result = True
+                load.in_flight -= 1
+                answer(self._node, one)
+            self._replies = others
 
     def _fastest(self) -> list[_Follower]:
         """The followers that complete a majority soonest."""
@@ -262,8 +308,8 @@ class Leader:
         for follower in self._followers:
             if follower in voting:
                 self._send(follower, syncs, False)
-            elif follower.eager_until_ms > now_ms and follower.sent < self.tail.last.step:
-                self._send(follower, False, False)
+            elif follower.replies or (follower.eager_until_ms > now_ms and follower.sent < self.tail.last.step):
+                self._send(follower, False, False, wants_answer=False)
         self._tick_within(LAZY_MS)
         if self.majority == 1 or self.first == self.tail.last.step:
             self._on_progress()
@@ -272,8 +318,9 @@ class Leader:
         self._own_sync = self.tail.last.step
         self._store.sync(self.tail, self._on_progress)
 
-    def _send(self, follower: _Follower, syncs: bool, applies: bool) -> None:
+    def _send(self, follower: _Follower, syncs: bool, applies: bool, wants_answer: bool = True) -> None:
         node, tail = self._node, self.tail
+        replies, follower.replies = tuple(follower.replies), []
         now_ms = node.ports.clock.monotonic_ms()
         if follower.refusals > 1 and now_ms < follower.sent_ms + min(LAZY_MS * follower.refusals, RESEND_MS):
             return  # The follower is probably fetching pages, so more entries would only be refused too.
@@ -287,13 +334,25 @@ class Leader:
         for entry in entries if self._pushes else ():
             for push in self._pushes.get(entry.ballot.step, ()):
                 node.peers.send(follower.number, push)
-        version, previous, floor = self.term.ring_version, tail.ballot_at(after), tail.floor
-        ends = tail.term_ends if after == floor.step else ()
         message = Accept(
-            version, tail.voters, self.term, self._serial, previous, entries, floor, tail.stable, syncs, applies, ends
+            self.term.ring_version,
+            tail.voters,
+            self.term,
+            self._serial,
+            tail.ballot_at(after),
+            entries,
+            tail.floor,
+            tail.stable,
+            syncs,
+            applies,
+            tail.term_ends if after == tail.floor.step else (),
+            replies,
+            wants_answer,
         )
         if node.peers.send(follower.number, message):
-            follower.sent, follower.sent_serial, follower.sent_ms = after + len(entries), self._serial, now_ms
+            follower.sent = after + len(entries)
+            if wants_answer:
+                follower.sent_serial, follower.sent_ms = self._serial, now_ms
             follower.asked_to_sync = follower.sent if syncs else follower.asked_to_sync
             follower.sent_stable, follower.sent_floor = tail.stable, tail.floor.step
 
@@ -308,6 +367,7 @@ class Leader:
                 )
                 follower.synced = max(follower.synced, message.synced)
                 follower.applied, follower.refusals = max(follower.applied, message.applied), 0
+                follower.responsive_until_ms = self._node.ports.clock.monotonic_ms() + RESPONSIVE_MS
                 if message.is_read_only:
                     self._note_read_only(follower)
                 self._on_progress()
@@ -336,6 +396,8 @@ class Leader:
             self._replicate([*asking, *self._fastest()])
         elif asking:
             self._send(asking[0], False, False)
+        elif tail.stable < tail.last.step and not self._rounds:  # Early replies leave their entries unconfirmed.
+            self._replicate(self._fastest())
 
     def _reached(self, own: int, numbers: list[int]) -> int:
         """The highest number that a majority has reached."""

@@ -10,11 +10,13 @@ from msgspec import Meta
 from quorate.base.errors import PeerError
 from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import Body, Count, Hash, Number, StorageKey
+from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 
 TERM_ENDS_MAX: Final = 4
+REPLIES_MAX: Final = 256
 Voters = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=REPLICAS_MAX)]
 """A group's replicas in ascending order. This is also the group's name."""
 
@@ -96,9 +98,12 @@ class Accept(GroupMessage, frozen=True, tag=202):
     """True if the voter must first apply the entries up to `stable`."""
     term_ends: Annotated[tuple[Ballot, ...], Meta(max_length=TERM_ENDS_MAX)] = ()
     """The leader's `Tail.term_ends`, if the voter may have to skip entries."""
+    replies: Annotated[tuple[ForwardReply, ...], Meta(max_length=REPLIES_MAX)] = ()
+    """Answers to requests that the voter has forwarded. They hold only if it accepts this message."""
+    wants_answer: bool = True
 
     def weigh(self) -> int:
-        return LIGHT_BYTES + sum(map(size_of, self.entries))
+        return LIGHT_BYTES + sum(map(size_of, self.entries)) + sum([reply.weigh() for reply in self.replies])
 
     def check(self, checks: Checks) -> None:
         _check_entries(self.previous, self.entries, checks)

@@ -26,6 +26,7 @@ from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.consensus.path import ConsensusPath, RegisterForward
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.groups.executor import Job, lacking_majority
+from quorate.node.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
 from quorate.node.groups.service import Groups
 from quorate.node.path import request_of
 from quorate.node.requests import PutRequest
@@ -145,7 +146,10 @@ class _PutForward(RegisterForward):
         self.candidates, self._may_lead = targets, may_lead
 
     def _on_failure(self, failure: Failure) -> None:
-        if self._may_lead and _is_leaders_fault(failure):
+        if failure is UNCONFIRMED_PUT:
+            self._note_attempt()
+            self._restart()
+        elif self._may_lead and _is_leaders_fault(failure):
             self._give_up()
         else:
             super()._on_failure(failure)
@@ -163,7 +167,9 @@ class _GetForward(ForwardOperation):
         self._may_lead = may_lead
 
     def _on_failure(self, failure: Failure) -> None:
-        if self._may_lead and _is_leaders_fault(failure):
+        if failure is UNCONFIRMED_GET:
+            self._restart()
+        elif self._may_lead and _is_leaders_fault(failure):
             self._give_up()
         else:
             super()._on_failure(failure)

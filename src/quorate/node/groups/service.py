@@ -55,7 +55,7 @@ class Groups:
         self._live_buckets = live_buckets
         self._lock_table = lock_table
         self.loads = Loads(node)
-        self._executor = Executor(node, live_buckets, lock_table, self.loads, self._serves, self.serve)
+        self.executor = Executor(node, live_buckets, lock_table, self.loads, self._serves, self.serve)
         self._follower = Follower(node)
         self.groups: dict[tuple[int, ...], Group] = {}
         self._voters: dict[Placement, tuple[int, ...]] = {}
@@ -92,7 +92,7 @@ class Groups:
         group = self.groups.get(voters)
         if group is None:
             tail = self._store.of(voters)
-            group = Group(self._node, tail, self._executor, self._lock_table, self.serve, self._on_drained)
+            group = Group(self._node, tail, self.executor, self._lock_table, self.serve, self._on_drained)
             self.groups[voters] = group
         return group
 
@@ -223,7 +223,7 @@ class Groups:
             if leader is None or not leader.has_room or job.awaits_former_group:
                 group.parked.append(job)
                 return False
-            if not self._executor.step(leader, job):
+            if not self.executor.step(leader, job):
                 return False
         return True
 
@@ -308,7 +308,7 @@ class Groups:
         self._version, self._voters, self._drained, self._hurried_ms = view.version, {}, set(), {}
         self.loads.forget()
         if view.conflicts_version == view.version:
-            self._executor.use_new_actors()
+            self.executor.use_new_actors()
         for group in list(self.groups.values()):
             group.step_down()
             group.heard_ms -= SILENT_MS
@@ -407,6 +407,8 @@ class Groups:
         self, handle: Callable[[int, Any, Group, float], None], member: int, message: GroupMessage, age_ms: float
     ) -> None:
         node = self._node
+        if type(message) is Accept and not (message.ring_version == self._view.version and self.takes_part()):
+            self._follower.pass_on(member, message, False)
         if message.ring_version != self._view.version:
             node.rings.admits(member, message, age_ms)
             return
@@ -445,6 +447,8 @@ class Groups:
         if is_accepted:
             self._follower.answer(member, message, group.tail)
             self._look_soon()
+        else:
+            self._follower.pass_on(member, message, False)
 
     def _on_accepted(self, member: int, message: Accepted, group: Group, age_ms: float) -> None:
         self._on_reported_term(message, message.promised, group)
