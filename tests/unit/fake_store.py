@@ -229,6 +229,12 @@ class FakeTransactions:
     def in_one_group(self, keys: Any) -> bool:
         return False
 
+    def may_run(self, keys: Any) -> bool:
+        return False
+
+    def serve_programs(self, run: Any) -> None:
+        """No program is ever sent."""
+
     def read_speculatively(self, key: Any) -> None:
         """A get follows."""
 

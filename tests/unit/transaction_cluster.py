@@ -92,8 +92,14 @@ class TransactionCluster(MembershipCluster):
         self.send_steps_by(node, keep)
         return kept
 
+    def run_here(self, *nodes: int) -> None:
+        """These nodes run their clients' transactions themselves, as they do when a leader declines."""
+        for node in nodes:
+            self.nodes[node].transactions().may_run = lambda keys: False
+
     def use_intents(self, node: int) -> None:
         """The node commits as if its transactions spanned replica groups."""
+        self.run_here(node)
         self.nodes[node].transactions()._one_round.put_for = lambda request: None
 
     def send_steps_by(self, node: int, put: Callable[[PutRequest, Any], None]) -> None:

@@ -151,6 +151,8 @@ ONE_ROUND_WRITES_BYTES_MAX: Final = 1 * MIB
 """It must also write at most this much, or it commits in several rounds."""
 ONE_ROUND_RECORDS_BYTES_MAX: Final = 8 * MIB
 """It must also find at most this much in its keys."""
+PROGRAM_REPLY_BYTES_MAX: Final = 16 * KIB
+"""A transaction that writes runs at its group's leader only if its reply is this small, because a record keeps it."""
 ATOMIC_COMMAND_KEYS_MAX: Final = 1_000
 """An MGET, EXISTS, MSET or DEL with more keys than this avoids locking them, so that other writers do not time out."""
 TRANSACTION_REPLIES_BYTES_MAX: Final = COMMAND_BYTES_MAX

@@ -84,7 +84,7 @@ class Line:
         self._watch: Watch | None = None
         self._timer: Timer | None = None
         self._is_serving = False
-        self._woken = False
+        self.is_woken = False
         """True if the watch started the current attempt, and False if the timer did."""
 
     def add(self, waiter: Waiter) -> None:
@@ -105,7 +105,7 @@ class Line:
 
     def on_nothing(self, seen: Context) -> None:
         """Report that the attempt has found nothing in the version `seen`."""
-        is_undecided = self._woken and seen.clock == self._seen.clock
+        is_undecided = self.is_woken and seen.clock == self._seen.clock
         self._seen, self._is_serving = seen, False
         if is_undecided and self._waiters:
             self._set_timer(_UNDECIDED_MS)
@@ -138,7 +138,7 @@ class Line:
     def _serve_first(self, woken: bool = False) -> None:
         if self._waiters and not self._is_serving:
             self._cancel_timer()
-            self._is_serving, self._woken = True, woken
+            self._is_serving, self.is_woken = True, woken
             next(iter(self._waiters)).serve(self)
 
     def _set_timer(self, delay_ms: int) -> None:

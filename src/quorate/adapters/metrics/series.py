@@ -186,6 +186,8 @@ SERIES: tuple[Series, ...] = (
     # Metrics of transactions.
     _counted("quorate_transaction_commits_total", "transaction_commits",
              "Transactions, scripts and commands on lists or on several keys that this node has completed."),
+    _counted("quorate_transactions_declined_total", "transactions_declined",
+             "Transactions that a leader has declined to run, and that ran on the client's node instead."),
     _counted("quorate_transaction_retries_total", "transaction_retries",
              "Attempts that were repeated, because another client wrote a key first or a node failed.",
              "Near the number of commits: many clients write the same keys."),

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.api.resp import replies
+from quorate.api.resp import programs, replies
 from quorate.api.resp.call import Call, encoded, execute, handler_of
 from quorate.api.resp.command import BLOCKING, WRITE, Command
 from quorate.api.resp.connection import RespConnection
@@ -32,6 +32,7 @@ from quorate.base.steps import Divided, finished
 from quorate.data import slices
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING
 from quorate.data.keys import Key
+from quorate.data.transactions.at_leader import Declined
 from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.dynamo.versions.record import Context
 
@@ -345,12 +346,24 @@ class _Batch:
                     await call.pause()
                     step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
 
-        failure = await call.outcome(until_known(call, self._transaction.keys, body, self._watched))
+        there = self._run_at_leader if len(places) <= _COMMANDS_PER_STEP else None
+        failure = await call.outcome(until_known(call, self._transaction.keys, body, self._watched, there))
         if failure is not None:
             reply = encoded(failure)
             for place in places:
                 self._keep(call, place, reply)
         return failure
+
+    async def _run_at_leader(self, call: Call) -> None:
+        places, keys, table = self._transaction.places, list(self._transaction.keys), call.connection.server.commands
+        commands = [self._commands[place] for place in places]
+        kinds = [table.all[arguments[0].upper()] for arguments in commands]
+        if any(one.name.startswith("fcall") for one in kinds):  # The leader's copy of a library may be older.
+            raise Declined
+        only_reads = not any("write" in one.flags for one in kinds)
+        bodies = await programs.run_commands(call, keys, commands, self._watched, only_reads)
+        for place, body in zip(places, bodies, strict=True):
+            self._keep(call, place, body)
 
     def _keep(self, call: Call, place: int, reply: bytes) -> None:
         more_bytes = len(reply) - len(self._bodies.get(place, b""))

@@ -17,9 +17,9 @@ from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from quorate.api.resp import replies
+from quorate.api.resp import programs, replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.connection import RespConnection
@@ -31,7 +31,9 @@ from quorate.data.failures import NOT_SERVING, Failed
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Operation, Session
+from quorate.data.transactions.at_leader import Declined
 from quorate.data.transactions.runner import atomically
+from quorate.data.types import queues
 from quorate.data.waiting import POLL_MS, Line, Timer
 from quorate.dynamo.versions.record_types import Context
 
@@ -74,6 +76,24 @@ class Request(NamedTuple):
     """Encodes the reply inside a transaction, if there is nothing to pop."""
     offers: Callable[[Session, Key], Operation[bool]] | None = None
     """Tests whether a key has something to pop. It is set if earlier keys have priority over later ones."""
+    pop: tuple[queues.Take, Callable[[Any], Taken]] | None = None
+    """What `take` does, in a form that the leader can run, and the function that encodes the result."""
+
+
+def popping(take: queues.Take, reply_of: Callable[[Any], bytes], timeout_ms: float | None = None) -> Request:
+    """Build the request of a pop or move. `reply_of` encodes what it has taken."""
+
+    def encode(taken: queues.Popped | queues.Moved) -> Taken:
+        return Taken(reply_of(taken), taken.requeue)
+
+    async def take_here(inside: Call, keys: Sequence[Key], waited: bool) -> Taken | None:
+        taken = await take._replace(keys=list(keys), skips_other_types=waited).run(inside)
+        return None if taken is None else encode(taken)
+
+    offers = partial(queues.holds, kind=take.kind)
+    if take.target is None:
+        return Request(take.keys, take_here, timeout_ms, take.kind, offers=offers, pop=(take, encode))
+    return Request(take.keys, take_here, timeout_ms, take.kind, (take.target,), replies.null, pop=(take, encode))
 
 
 class BlockedClient:
@@ -192,7 +212,19 @@ class BlockedClient:
 
     def _attempt(self, keys: list[Key]) -> None:
         self._pop = Pop(self._call, [*keys, *self._request.other_keys], self._dismiss)
-        self._pop.start(partial(self._take, keys), self._on_attempt)
+        self._pop.start(partial(self._take, keys), partial(self._take_at_leader, keys), self._on_attempt)
+
+    async def _take_at_leader(self, keys: list[Key], call: Call) -> Taken | None:
+        """Periodic checks stay here, where they only read. So does a later key, which must yield to earlier ones."""
+        request, is_check = self._request, bool(self._serving) and not self._serving[0].is_woken
+        if request.pop is None or is_check or keys[0] != request.keys[0] or not self._may_take():
+            raise Declined
+        take, encode = request.pop
+        ran = await programs.run_take(call, take._replace(keys=keys, skips_other_types=self._waited))
+        if taken := ran.popped or ran.moved:
+            return encode(taken)
+        self._seen = dict(zip(keys, ran.seen, strict=True))
+        return None
 
     async def _take(self, keys: list[Key], call: Call) -> Taken | None:
         workspace = call.workspace
@@ -235,7 +267,7 @@ class BlockedClient:
             if not self._connection.open:
                 self.hand_over()
         elif result is not None:
-            has_taken = self._pop is not None and self._pop.taken is not None
+            has_taken = self._pop is not None and self._pop.may_have_taken
             self._end_attempt()
             self._on_failure(result, has_taken)
         else:

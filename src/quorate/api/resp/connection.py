@@ -24,8 +24,7 @@ from quorate.api.resp.listener import Client, RespListener
 from quorate.api.resp.options import LATE, TOO_LATE, Late, TimeLimit, time_left
 from quorate.api.resp.overload_retries import RetryingStore
 from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
-from quorate.api.resp.pipeline import CHANGES, NO_KEYS, SETS, PendingReply, Ticket
-from quorate.api.resp.queued_commands import Transaction
+from quorate.api.resp.pipeline import CHANGES, NO_KEYS, SETS, PendingReply, Ticket, Transaction
 from quorate.api.resp.rights import check_rights, is_known_allowed
 from quorate.api.resp.subscriptions import Subscriber
 from quorate.api.resp.tracking import Tracker

@@ -133,9 +133,9 @@ class RespListener:
         self._flush_due: list[Client] = []
         self._closed = self._sweep_was_late = False
         self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
-        self._attach()
+        self.attach()
 
-    def _attach(self) -> None:
+    def attach(self) -> None:
         """Begin to receive what other nodes publish and announce."""
         self.tracking = Tracking(self.store, self.scheduler, cast(Any, self.connections))
         self.announces = self.configured_as_redis = False

@@ -13,10 +13,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar, cast
 
+from quorate.api.resp import programs
 from quorate.api.resp.call import Call
 from quorate.api.resp.connection import RespConnection
 from quorate.base import limits, steps
@@ -24,6 +25,7 @@ from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
+from quorate.data.transactions.at_leader import Declined
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
 from quorate.dynamo.versions.record_types import Context
@@ -43,6 +45,7 @@ class Returnable(Protocol):
 T = TypeVar("T")
 S = TypeVar("S", bound=Session)
 R = TypeVar("R", bound=Returnable)
+Taking = Callable[[Call], Operation[R | None]]
 
 
 class Pop(Generic[R]):
@@ -60,24 +63,40 @@ class Pop(Generic[R]):
         self._began_ms = self._server.clock.monotonic_ms()
         self.taken: R | None = None
         """What the latest run of the transaction has popped. Its commit may still fail."""
+        self._is_at_leader = False
 
-    def start(self, take: Callable[[Call], Operation[R | None]], then: Callable[[R | Failure | None], None]) -> None:
-        """Run `take` as a transaction, and pass its result to `then`."""
+    @property
+    def may_have_taken(self) -> bool:
+        return self._is_at_leader or self.taken is not None
+
+    def start(self, take: Taking[R], there: Taking[R] | None, then: Callable[[R | Failure | None], None]) -> None:
+        """Pop, and pass the result to `then`. `there` asks the leader. Otherwise `take` runs as a transaction here."""
 
         async def body(inside: Call) -> R | None:
             self.taken = None
             self.taken = await take(inside)
             return self.taken
 
+        async def attempt() -> R | None:
+            if there is not None:
+                self._is_at_leader = True
+                try:
+                    self.taken = await there(call)
+                except Declined:
+                    self._is_at_leader = False
+                else:
+                    return self.taken
+            return await atomically(call, self._keys, body)
+
         def on_result(result: R | Failure | None) -> None:
-            if isinstance(result, Failure) and result.kind == "unknown" and self.taken is not None:
+            if isinstance(result, Failure) and result.kind == "unknown" and self.may_have_taken:
                 # Requeuing would duplicate the element if the pop was not done.
                 _report_loss(self._call, self._keys, result)
             then(result)
 
         self._server.pops_in_flight += 1
         call = self._resolving(self._call.fork())
-        call.run(atomically(call, self._keys, body), on_result)
+        call.run(attempt(), on_result)
 
     def requeue(self, then: Callable[[], None]) -> None:
         def on_result(failure: Failure | None) -> None:
@@ -103,7 +122,7 @@ class Pop(Generic[R]):
         age_ms = self._server.clock.monotonic_ms() - self._began_ms
         if age_ms < limits.REQUEUE_MS_MAX:
             return True
-        if self.taken is None or not _may_go_on_alone(self._call, self._began_ms):
+        if not self.may_have_taken or not _may_go_on_alone(self._call, self._began_ms):
             return False
         self._dismiss()
         return True
@@ -119,14 +138,14 @@ class _PlainPop(Generic[R]):
         self._has_replied = False
         self._pop: Pop[R] = Pop(call, keys, lambda: self._reply_once(IN_DOUBT))
 
-    def start(self, take: Callable[[Call], Operation[R | None]]) -> None:
+    def start(self, take: Taking[R], there: Taking[R] | None) -> None:
         async def unless_left(inside: Call) -> R | None:
             taken = await take(inside)
             if taken is not None and self._has_left():
                 raise Failed(LEFT)
             return taken
 
-        self._pop.start(unless_left, self._on_result)
+        self._pop.start(unless_left, there, self._on_result)
 
     def _has_left(self) -> bool:
         return self._has_replied or self._call.has_left()
@@ -217,14 +236,14 @@ async def _until_next(call: Call) -> None:
     call.renew_rights()
 
 
-async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]) -> R | None:
+async def taking(call: Call, keys: Sequence[Key], take: Taking[R], there: Taking[R] | None = None) -> R | None:
     """Run a pop that does not block. Returns None if there is nothing to pop."""
     await _until_next(call)
     if call.workspace is None and all(map(call.coordinates_edits, keys)):
         return await _take_always_writable(call, keys, take)
     if not can_requeue(call, keys):
         return await _take_for_good(call, take)
-    result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop(call, keys, resume).start(take))
+    result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop(call, keys, resume).start(take, there))
     if isinstance(result, Failure):
         raise Failed(result)
     call.has_written = call.has_written or result is not None
@@ -233,17 +252,20 @@ async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operati
 
 async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, count: int) -> queues.Popped | None:
     """Pop from the first of these keys that has elements."""
-    will_undo = can_requeue(call, keys)
+    return cast(queues.Popped | None, await run_take(call, queues.Take(list(keys), kind, last, count)))
 
-    async def take(inside: Call) -> queues.Popped | None:
-        for at, key in enumerate(keys):
-            if at:
-                await inside.pause()  # There may be many keys, and the store may answer each immediately.
-            if taken := await queues.take(inside, key, kind, last, count, will_undo):
-                return taken
-        return None
 
-    return await taking(call, keys, take)
+async def run_take(call: Call, take: queues.Take) -> queues.Popped | queues.Moved | None:
+    """Run a pop or move that does not block."""
+    keys = take.keys if take.target is None else [*take.keys, take.target]
+
+    async def there(call: Call) -> queues.Popped | queues.Moved | None:
+        ran = await programs.run_take(call, take)
+        return ran.popped or ran.moved
+
+    here: Taking[queues.Popped | queues.Moved] = partial(take.run, will_undo=can_requeue(call, keys))
+    taken: queues.Popped | queues.Moved | None = await taking(call, keys, here, there)
+    return taken
 
 
 async def take_value(call: Call, key: Key) -> bytes | None:
@@ -266,9 +288,16 @@ async def take_value(call: Call, key: Key) -> bytes | None:
 
 
 async def until_known(
-    call: Call, keys: Iterable[Key], body: Callable[[Call], Operation[T]], watched: Mapping[Key, Context] | None = None
+    call: Call,
+    keys: Iterable[Key],
+    body: Callable[[Call], Operation[T]],
+    watched: Mapping[Key, Context] | None = None,
+    there: Callable[[Call], Operation[T]] | None = None,
 ) -> T:
-    """Run a transaction or script. If it pops, keep asking for an unknown outcome for as long as the client waits."""
+    """Run a transaction or script. If it pops, keep asking for an unknown outcome for as long as the client waits.
+
+    `there` tries to have the leader run it first.
+    """
     if call.workspace is not None:
         return await body(call)
     server = call.connection.server
@@ -282,4 +311,7 @@ async def until_known(
     call.resolve_ms, call.on_pop, call.commit_record_suffices = _LOCKED_IN_DOUBT_MS, on_pop, True
     call.keeps_resolving = lambda: not call.connection.hung_up() and server.clock.monotonic_ms() - began_ms < wait_ms
     with _in_flight(call):
+        if there is not None:
+            with suppress(Declined):
+                return await there(call)
         return await atomically(call, keys, body, watched)

@@ -11,6 +11,7 @@ from quorate.api.resp.commands.refused import refusal
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.pipeline import NO_KEYS, Ticket
+from quorate.api.resp.programs import ProgramRunner
 from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
 from quorate.api.resp.tracking import IDS_PER_NODE
 from quorate.base.errors import CallerError
@@ -82,6 +83,10 @@ _COMMANDS: Final = CommandTable(_audited(ALL_COMMANDS), COMMANDS_BEFORE_AUTHENTI
 
 class RespServer(RespListener):
     """The Redis interface of a node. `RespListener` describes the arguments."""
+
+    def attach(self) -> None:
+        super().attach()
+        self.store.transactions().serve_programs(ProgramRunner(self).run)
 
     def command_table(self) -> CommandTable:
         return _COMMANDS

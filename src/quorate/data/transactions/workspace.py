@@ -7,7 +7,7 @@ inside a transaction as outside. Its clock stands still. `versions` and `writes`
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -101,6 +101,9 @@ class _Savepoint:
 
 class Workspace:
     """A `KeyStore` and a `Clock` for one attempt at a transaction."""
+
+    at_leader = False
+    """True if the transaction is a program, which is declined as soon as it pauses (`at_leader`)."""
 
     def __init__(
         self,
@@ -238,7 +241,7 @@ class Workspace:
             self.missing_listings[name] = lister
         return self._listings.get(name)
 
-    def savepoint(self) -> _Savepoint:
+    def savepoint(self) -> AbstractContextManager[None]:
         """Undo the writes of a `with` block if it raises."""
         return _Savepoint(self._drafts, self._savepoints, self.after_commit)
 

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, cast
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.limits import REQUEUE_MS_MAX
+from quorate.base.limits import FAN_OUT_REQUESTS_MAX, REQUEUE_MS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
@@ -46,8 +46,8 @@ class Popped(NamedTuple):
     """The key's own expiry before the pop."""
     values: Sequence[bytes] = ()
     """The popped members of a set, or the elements of a list from the end inwards."""
-    places: Sequence[Element] = ()
-    """The popped elements of a list as they were stored, with their places."""
+    places: Sequence[bytes] = ()
+    """The stored names of the popped elements of a list."""
     entries: Sequence[tuple[float, bytes]] = ()
     """The popped scores and members of a sorted set, from the end inwards."""
     time: int = 0
@@ -73,7 +73,7 @@ class Popped(NamedTuple):
             await self._add(session, found, expiry_ms)
             return
         for at in reversed(range(len(self.values))):
-            await lists.restore(session, key, self.places[at].name, self.values[at], left=not self.last)
+            await lists.restore(session, key, self.places[at], self.values[at], left=not self.last)
             if at and not at % _RESTORED_PER_STEP:
                 await session.pause()
         if expiry_ms != BUCKET:
@@ -136,6 +136,31 @@ class Moved(NamedTuple):
             await self.taken.restore(session)
 
 
+class Take(NamedTuple):
+    """A pop from the first of `keys` that has elements, or with a `target`, a move from the only one."""
+
+    keys: list[Key]
+    kind: bytes
+    last: bool
+    count_max: int = 1
+    target: Key | None = None
+    to_last: bool = False
+    skips_other_types: bool = False
+    """True once a client is blocked: a key of another type is then no error."""
+
+    async def run(self, session: Session, will_undo: bool = True) -> Popped | Moved | None:
+        for at, key in enumerate(self.keys):
+            if at and not at % FAN_OUT_REQUESTS_MAX:
+                await session.pause()  # There may be many keys, and the store may answer each immediately.
+            if self.skips_other_types and not await holds(session, key, self.kind):
+                continue
+            if self.target is not None:
+                return await move(session, key, self.target, self.last, self.to_last)
+            if taken := await take(session, key, self.kind, self.last, self.count_max, will_undo):
+                return taken
+        return None
+
+
 async def holds(session: Session, key: Key, kind: bytes) -> bool:
     """True if the key holds a collection of this kind. A blocked client ignores keys of other types."""
     collection = (await session.get(key)).collection
@@ -183,7 +208,8 @@ def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
 
 
 def _of_list(key: Key, last: bool, found: Sequence[Element], expiry_ms: int) -> Popped:
-    return Popped(key, LIST, last, expiry_ms, [cast(bytes, element.value) for element in found], found)
+    values = [cast(bytes, element.value) for element in found]
+    return Popped(key, LIST, last, expiry_ms, values, [element.name for element in found])
 
 
 async def persistently(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:

@@ -37,7 +37,7 @@ from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.requests import PutRequest
-from quorate.node.transactions.protocol import COMMIT, COMMIT_ALL, GUARD, NO_VERSION, PREPARE, RESERVE, is_ordinary
+from quorate.node.transactions.protocol import COMMIT, COMMIT_ALL, GUARD, NO_VERSION, PREPARE, RESERVE, RUN, is_ordinary
 
 Reply = Callable[[Any], None]
 
@@ -56,7 +56,7 @@ def is_refusal(result: object) -> bool:
 def _needs_live(request: GetRequest | PutRequest) -> bool:
     """True if the request must be refused in a retired bucket epoch. False for the steps that finish a transaction."""
     step = request.step if isinstance(request, PutRequest) else None
-    return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, COMMIT_ALL, RESERVE)
+    return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, COMMIT_ALL, RUN, RESERVE)
 
 
 def _begins_a_write(put: PutRequest) -> bool:
@@ -65,7 +65,7 @@ def _begins_a_write(put: PutRequest) -> bool:
     if put.origin_node is not None and not takes_data(put.changes):
         return False
     if put.step is not None and not is_ordinary(put.step):
-        return put.step.action in (PREPARE, COMMIT, COMMIT_ALL)
+        return put.step.action in (PREPARE, COMMIT, COMMIT_ALL, RUN)
     is_never_met = put.condition == IF_UNCHANGED and put.context is not None and put.context.clock == NO_VERSION
     return put.delivery is None or not is_never_met
 

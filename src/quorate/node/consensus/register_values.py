@@ -62,6 +62,8 @@ class RegisterValue:
     """
 
     __slots__ = (
+        "_checked",
+        "_checked_ms",
         "_clock",
         "_completions",
         "_name",
@@ -107,6 +109,9 @@ class RegisterValue:
         self._senders = senders_of(base)
         self._completions: CompletionRecords | None = None
         """The stored replies to forwarded writes (`completions`), unpacked when the first such write needs them."""
+        self._checked: Record | None = None
+        self._checked_ms = 0
+        """The value and time of the last check for expiry, which is slow for collections."""
         self.dot: Dot | None = None
         """The dot of the latest write; None if no request has changed the value."""
 
@@ -175,8 +180,11 @@ class RegisterValue:
         return result
 
     def delete_if_expired(self) -> None:
-        if self.record is not None and has_expired(self.record, self._clock.wall_ms()):
-            self._write(b"", "", TOMBSTONE, 0)
+        record, now_ms = self.record, self._clock.wall_ms()
+        if record is not None and (record is not self._checked or now_ms != self._checked_ms):
+            self._checked, self._checked_ms = record, now_ms
+            if has_expired(record, now_ms):
+                self._write(b"", "", TOMBSTONE, 0)
 
     def _apply(self, request: Request) -> Result:
         if _is_a_clients(request):

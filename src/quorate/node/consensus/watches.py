@@ -32,6 +32,7 @@ from quorate.net.waits import Wait, together
 from quorate.node.consensus.messages import AwaitWaiters, KeyAwaited, KeyChanged, WaitersServed, WatchKey
 from quorate.node.consensus.register_types import Register
 from quorate.node.context import NodeContext
+from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.groups.service import Groups
 from quorate.node.transactions.intent_types import KeyName
 
@@ -158,6 +159,8 @@ class _Entry(NamedTuple):
     seen: Context
     since_ms: int
     renewed_ms: float
+    saw_nothing: bool = False
+    """True if the key is known to have been absent in the version `seen`."""
 
 
 class _Watchers:
@@ -186,6 +189,8 @@ class _Watchers:
         self._drop(key, watch)
         if self._woken.get(key) == watch:
             del self._woken[key]
+        elif message.seen is None and key not in self._pushes:
+            return
         if message.seen is not None and self._count < limits.WATCHES_MAX:
             entry = _Entry(message.seen, message.since_ms, self._ports.clock.monotonic_ms())
             self._entries.setdefault(key, {})[watch] = entry
@@ -240,6 +245,8 @@ class _Watchers:
             register = self._groups.latest(self._node.view.placement_of(key), key).register
         except (StorageError, Overloaded):
             return
+        if register is None or not (holds_values(register) or register.pending):
+            self._skip_absence(key, {} if register is None else register.clock)
         if key in self._pushes:
             self._release_served(key, register)
         if register is None:
@@ -256,6 +263,13 @@ class _Watchers:
                 self._await_response(key, watch)
             self._groups.update_follower(key, watch[0])
             self._wake(*watch)
+
+    def _skip_absence(self, key: bytes, clock: VersionVector) -> None:
+        """Let the clients that found the key absent sleep on, because another has emptied it again."""
+        entries = self._entries.get(key, {})
+        for watch, one in entries.items():
+            if one.saw_nothing or one.seen.clock == clock:
+                entries[watch] = _Entry(Context(clock), one.since_ms, one.renewed_ms, True)
 
     def _await_response(self, key: bytes, watch: _Id) -> None:
         def on_time() -> None:

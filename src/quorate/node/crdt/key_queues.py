@@ -36,6 +36,8 @@ class WaitingRequest:
         self.reply = reply
         self.outcome: Any = ()
         self.begun = False
+        self.waits = 0
+        """How often a program has had to wait for its keys (`node.groups.programs`)."""
         self.has_first_region_lease = False
         """True if this node holds the key's cross-region lease for this request (`node.leases.first_region`)."""
         self.answered = False

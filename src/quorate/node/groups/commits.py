@@ -20,11 +20,11 @@ from quorate.dynamo.quorum.requests import Outcome, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.consensus.proposals import may_have_dropped_completion
-from quorate.node.consensus.register_values import Result
+from quorate.node.consensus.register_values import RegisterValue, Result
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import are_possible
 from quorate.node.groups.key_writes import KeyWrite
-from quorate.node.requests import PutRequest
+from quorate.node.requests import Delivery, PutRequest
 from quorate.node.retries.operations import FORGOTTEN
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.protocol import GUARD
@@ -63,6 +63,20 @@ def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes
     return not (has_ended or node.read_only_mode.no_growth)
 
 
+def result_without_running(
+    node: NodeContext, ring_version: int, delivery: Delivery | None, primary: RegisterValue
+) -> Result | Blocked | None:
+    """The result of a commit or program that has run before, or cannot run now. None if it must run."""
+    if delivery is None:
+        return Failure("caller", "a commit has no number")
+    if may_have_dropped_completion(node.view, ring_version, delivery):
+        return Failure("unknown", FORGOTTEN)
+    earlier = primary.earlier(delivery)
+    if earlier is None and primary.pending is not None and primary.pending.intent is not None:
+        return Blocked(primary.pending.intent, None)
+    return earlier
+
+
 def apply_all(
     node: NodeContext,
     ring_version: int,
@@ -77,14 +91,9 @@ def apply_all(
     `locked` are the keys that other transactions have locked. With a `refusal`, only an earlier attempt can succeed.
     """
     primary, delivery = writes[0].value, commit.delivery
-    if delivery is None:
-        return Failure("caller", "a commit has no number"), []
-    if may_have_dropped_completion(node.view, ring_version, delivery):
-        return Failure("unknown", FORGOTTEN), []
-    if (earlier := primary.earlier(delivery)) is not None:
+    if (earlier := result_without_running(node, ring_version, delivery, primary)) is not None:
         return earlier, writes[:1]
-    if primary.pending is not None and primary.pending.intent is not None:
-        return Blocked(primary.pending.intent, None), []
+    assert delivery is not None
     if sum([write.size_bytes for write in writes]) > ONE_ROUND_RECORDS_BYTES_MAX:
         refusal = NEEDS_INTENTS
     puts = [replace(commit, step=None, delivery=None), *others.values()]

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure, FailureKind
+from quorate.base.keyspace import storage_key
+from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.dynamo.versions.record import Actor, Record
@@ -18,22 +21,38 @@ from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.consensus.proposals import OwnEvents, apply_once
 from quorate.node.consensus.register_store import Held
 from quorate.node.consensus.register_values import RegisterValue, Result
+from quorate.node.consensus.registers import pending_of
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_UNCHANGED, long_write_ms
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.crdt.put import Forwarder
-from quorate.node.groups.commits import NEEDS_INTENTS, apply_all, may_commit_together, others_of
+from quorate.node.groups.commits import NEEDS_INTENTS, apply_all, may_commit_together, others_of, result_without_running
 from quorate.node.groups.key_writes import KeyWrite, is_group_ballot, latest_record
 from quorate.node.groups.leader import Leader, Reply
 from quorate.node.groups.loads import Loads
+from quorate.node.groups.programs import GroupKeys
 from quorate.node.pages.incremental_write import NeedsSteps
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, precompute
 from quorate.node.requests import PutRequest
+from quorate.node.transactions.intent_types import KeyName
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.lock_table import LockTable
-from quorate.node.transactions.protocol import APPLY, COMMIT_ALL, is_repeatable, is_speculative, needs_sync
+from quorate.node.transactions.protocol import (
+    APPLY,
+    COMMIT_ALL,
+    RUN,
+    RunProgram,
+    is_repeatable,
+    is_speculative,
+    needs_sync,
+)
 from quorate.node.transactions.traces import ANY, WRITTEN
+
+_PROGRAMS_MS_MAX: Final = 10.0
+"""Once programs have taken this long in one iteration of the event loop, the others wait for the next."""
+_WAITS_MAX: Final = 5
+"""How often a program waits for keys to be loaded, or to be released by another transaction."""
 
 
 class Job:
@@ -65,7 +84,9 @@ def lacking_majority(node: NodeContext, missing: list[int]) -> str:
 
 def _commit_of(one: WaitingRequest) -> PutRequest | None:
     request = one.request
-    is_commit = isinstance(request, PutRequest) and request.step is not None and request.step.action == COMMIT_ALL
+    is_commit = (
+        isinstance(request, PutRequest) and request.step is not None and request.step.action in (COMMIT_ALL, RUN)
+    )
     return request if is_commit else None
 
 
@@ -88,6 +109,8 @@ class Executor:
         self._resume = resume
         self._registers = node.storage.registers
         self._first_actor: Actor = 0
+        self.run_program: RunProgram = lambda program, keys: None
+        self._programs_ms = 0.0
 
     def use_new_actors(self) -> None:
         """Stop writing as the actors used so far. A record may lack writes of theirs, whose dots must not repeat."""
@@ -154,8 +177,10 @@ class Executor:
 
     def _commit(self, leader: Leader, job: Job, request: PutRequest) -> bool:
         """Run a transaction's commit: check the versions of all its keys, and write all of them or none."""
-        node, one, step = self._node, job.requests[0], request.step
+        node, step = self._node, request.step
         assert step is not None
+        if step.action == RUN:
+            return self._program(leader, job, request)
         others = others_of(node, self._live_buckets, request)
         keys = [job.key, *others]
         refusal = None
@@ -168,6 +193,15 @@ class Executor:
         writes = [self._begin(key, held, [others.get(key, request)], None) for key, held in found.items()]
         locked = [key for key in keys if self._lock_table.holds_off(key, step.ticket)]
         result, writes = apply_all(node, leader.term.ring_version, request, others, writes, locked, refusal)
+        if self._append(leader, job, result, keys, writes):
+            self._lock_table.release(keys, step.ticket)
+        return True
+
+    def _append(
+        self, leader: Leader, job: Job, result: Result | Blocked, keys: list[bytes], writes: list[KeyWrite]
+    ) -> bool:
+        """Put the `writes` of a transaction that has used `keys` into one entry. True if it has changed a value."""
+        node = self._node
         changed = [write for write in writes if write.value.dot is not None]
         buckets = {write.key[2 : 3 + write.key[2]] for write in changed}
         trace = 0 if len(changed) < 2 else WRITTEN if len(buckets) == 1 else ANY
@@ -175,12 +209,71 @@ class Executor:
         pushes = [write.store(node) for write in writes]
         synced = any(node.view.bucket_of(write.key).synced for write in writes)
         for write, push in zip(writes, pushes, strict=True):
-            leader.write(write.key, write.body, push, synced or trace > 0, trace > 0)
+            leader.write(write.key, write.body, push, synced or len(writes) > 1, trace > 0)
         synced = synced or (trace > 0 and self._registers.syncs_transactions) or any(map(leader.awaits_sync, keys))
-        self._hold(leader, job.key, one, result, bool(writes), synced, [write.key for write in writes])
-        if changed:
-            self._lock_table.release(keys, step.ticket)
+        self._hold(leader, job.key, job.requests[0], result, bool(writes), synced, [write.key for write in writes])
+        return bool(changed)
+
+    # --- programs ---
+
+    def _program(self, leader: Leader, job: Job, request: PutRequest) -> bool:
+        node, one, delivery = self._node, job.requests[0], request.delivery
+        if self._programs_ms > _PROGRAMS_MS_MAX:
+            node.ports.scheduler.call_soon(partial(self._resume, job))
+            return False
+        held = latest_record(self._registers, leader.tail, leader, job.key)
+        if self._must_load(leader, job.key, held):
+            self._load(job, [job.key])
+            return False
+        keys = GroupKeys(node.ports.clock.wall_ms(), partial(self._open, leader, request))
+        first = self._begin(job.key, held, [request], None, keys)
+        result = result_without_running(node, leader.term.ring_version, delivery, first.value)
+        if result is not None:
+            self._append(leader, job, result, [job.key], [first])
+            return True
+        assert delivery is not None
+        keys.first = first
+        reply = self._timed(request, keys)
+        if (keys.unloaded or keys.is_held) and one.waits < _WAITS_MAX:
+            one.waits += 1
+            if keys.unloaded:
+                self._load(job, keys.unloaded)
+                return False
+            one.hold()
+            node.ports.scheduler.call_later(1 << one.waits, partial(node.queues.resume, job.key, [one]))
+            return True
+        result, writes = keys.conclude(request, delivery, reply)
+        self._append(leader, job, result, [write.key for write in writes], writes)
         return True
+
+    def _timed(self, request: PutRequest, keys: GroupKeys) -> bytes | None:
+        """Run a program, and add its duration to that of the others in this iteration of the event loop."""
+        assert request.step is not None
+        ports = self._node.ports
+        began_ms = ports.clock.monotonic_ms()
+        reply = self.run_program(request.step.puts, keys)
+        if not self._programs_ms:
+            ports.scheduler.call_soon(self._begin_iteration)
+        self._programs_ms += ports.clock.monotonic_ms() - began_ms
+        return reply
+
+    def _begin_iteration(self) -> None:
+        self._programs_ms = 0.0
+
+    def _open(self, leader: Leader, request: PutRequest, name: KeyName, keys: GroupKeys) -> KeyWrite | None:
+        node, view = self._node, self._node.view
+        bucket = view.bucket_epochs.live(name[0]) if view.has_bucket_epochs else name[0]
+        key = storage_key(node.place(view.bucket(bucket), bucket, name[1])[0], bucket, name[1])
+        if not (may_commit_together(node, self._live_buckets, key) and self._serves(leader, key)):
+            return None
+        if keys.first is not None and key == keys.first.key:
+            return keys.first
+        held = latest_record(self._registers, leader.tail, leader, key)
+        pending = pending_of(held.register)
+        keys.is_held = self._lock_table.holds_off(key, 0) or (pending is not None and pending.intent is not None)
+        if self._must_load(leader, key, held):
+            keys.unloaded.append(key)
+        return None if keys.is_held else self._begin(key, held, [request], None, keys)
 
     def _hold(
         self,
@@ -231,7 +324,9 @@ class Executor:
         left_ms = max([one.ends_ms for one in job.requests]) - node.ports.clock.monotonic_ms()
         self._loads.load(keys, max(1, int(left_ms)), on_loaded)
 
-    def _begin(self, key: bytes, held: Held, requests: list[object], pages: PageSet | None) -> KeyWrite:
+    def _begin(
+        self, key: bytes, held: Held, requests: list[object], pages: PageSet | None, clock: Clock | None = None
+    ) -> KeyWrite:
         node, storage = self._node, self._node.storage
         base = KeyWrite.base_of(storage.pages, key, held)
         events = OwnEvents(storage.new_versions, self._own_actor(base))
@@ -240,7 +335,7 @@ class Executor:
         elif (base is not None and base.elements) or any(map(_may_have_elements, requests)):
             pages = storage.pages.of(key)
         ttl_ms, fanout = node.view.bucket_of(key).ttl_ms, node.ports.options.page_fanout
-        value = RegisterValue(events.next, node.ports.clock, key, base, ttl_ms, pages, fanout)
+        value = RegisterValue(events.next, clock or node.ports.clock, key, base, ttl_ms, pages, fanout)
         return KeyWrite(key, held, base, value, events)
 
     def _own_actor(self, record: Record | None) -> Actor:

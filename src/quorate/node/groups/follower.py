@@ -72,7 +72,7 @@ class Follower:
         if tail.has(message.floor):
             self._store.raise_floor(tail, message.floor)
         is_whole = tail.last.step >= message.previous.step + len(message.entries)
-        if message.replies:
+        if message.early_replies:
             self._commits.wait(False, self._pass_on_if_stored, (member, message, is_whole))
         if message.syncs:
             self._store.sync(tail, partial(self._acknowledge, member, message, tail, tail.last))
@@ -87,7 +87,7 @@ class Follower:
 
     def pass_on(self, member: int, message: Accept, is_stored: bool) -> None:
         """Give the early replies in `message` to the requests that wait for them."""
-        for reply in message.replies:
+        for reply in message.early_replies:
             failure = UNCONFIRMED_GET if type(reply.result) is GetResult else UNCONFIRMED_PUT
             self._node.peers.dispatch.on_reply(member, reply if is_stored else ForwardReply(reply.id, failure), 0.0)
 

@@ -5,7 +5,7 @@ entry. Requests run as soon as it has the promises.
 
 *Rounds.* All writes of one iteration of the event loop form one entry. Their replies, and those of reads, are held
 until a majority has answered the next `Accept`. Only as many followers as that needs get it at once. The others get
-several entries together after `LAZY_MS`, which also covers for a follower that has become slow.
+several entries together after `LAZY_MS`, or as soon as a round is late.
 
 *Early replies.* Of three voters, the leader and the follower that has forwarded a request are a majority. So the reply
 travels in the `Accept`, and the follower passes it on once it has stored the entry. That takes two messages in all. If
@@ -31,7 +31,8 @@ from quorate.node.groups.tail import Tail, is_same_term, numbered
 from quorate.node.pages.messages import PagesPush
 from quorate.node.requests import PutRequest
 
-LAZY_MS: Final = 10.0
+LATE_MS: Final = 10.0
+LAZY_MS: Final = 40.0
 CHECKPOINT_MS: Final = 100.0
 RESEND_MS: Final = 100.0
 EAGER_MS: Final = 1_000.0
@@ -81,7 +82,8 @@ class _Follower:
         self.number = number
         self.sent = self.sent_serial = self.sent_stable = self.sent_floor = 0
         self.end = self.serial = self.synced = self.applied = 0
-        self.sent_ms = 0.0
+        self.sent_ms = self.updated_ms = 0.0
+        """When it was last sent a message that it must answer, and any message."""
         self.restarted_serial = 0
         """Refusals of rounds below this one are outdated: the leader has since sent the missing entries."""
         self.refusals = 0
@@ -310,7 +312,7 @@ class Leader:
                 self._send(follower, syncs, False)
             elif follower.replies or (follower.eager_until_ms > now_ms and follower.sent < self.tail.last.step):
                 self._send(follower, False, False, wants_answer=False)
-        self._tick_within(LAZY_MS)
+        self._tick_within(LATE_MS if voting else LAZY_MS)
         if self.majority == 1 or self.first == self.tail.last.step:
             self._on_progress()
 
@@ -322,7 +324,7 @@ class Leader:
         node, tail = self._node, self.tail
         replies, follower.replies = tuple(follower.replies), []
         now_ms = node.ports.clock.monotonic_ms()
-        if follower.refusals > 1 and now_ms < follower.sent_ms + min(LAZY_MS * follower.refusals, RESEND_MS):
+        if follower.refusals > 1 and now_ms < follower.sent_ms + min(LATE_MS * follower.refusals, RESEND_MS):
             return  # The follower is probably fetching pages, so more entries would only be refused too.
         if not node.peers.connected(follower.number):
             return
@@ -350,7 +352,7 @@ class Leader:
             wants_answer,
         )
         if node.peers.send(follower.number, message):
-            follower.sent = after + len(entries)
+            follower.sent, follower.updated_ms = after + len(entries), now_ms
             if wants_answer:
                 follower.sent_serial, follower.sent_ms = self._serial, now_ms
             follower.asked_to_sync = follower.sent if syncs else follower.asked_to_sync
@@ -434,7 +436,7 @@ class Leader:
                     self._send(follower, False, False)
             self._store.raise_floor(tail, tail.ballot_at(floor))
             self._pushes = {number: pushes for number, pushes in self._pushes.items() if number > floor}
-            self._tick_within(LAZY_MS)
+            self._tick_within(LATE_MS)
 
     def checkpoint(self) -> None:
         self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_MS
@@ -463,10 +465,11 @@ class Leader:
         if tail.entries and (now_ms >= self._checkpoint_ms or (is_large and self._own_sync <= tail.synced.step)):
             self.checkpoint()
         waiting = [rounds for rounds in (self._rounds, self._synced_rounds) if rounds]
-        is_late = any(now_ms - rounds[0].began_ms >= LAZY_MS for rounds in waiting)
+        is_late = any(now_ms - rounds[0].began_ms >= LATE_MS for rounds in waiting)
         serial, is_waiting = max([rounds[-1].serial for rounds in waiting], default=0), False
         for one in self._followers:
-            is_behind = one.sent < tail.last.step and one.read_only_until_ms < now_ms
+            lacks_entries = one.sent < tail.last.step and one.read_only_until_ms < now_ms
+            is_behind = lacks_entries and (is_late or now_ms - one.updated_ms >= LAZY_MS)
             is_behind |= one.sent_floor < tail.floor.step and not tail.entries
             owes_answer = one.serial < one.sent_serial
             if (owes_answer or is_late) and now_ms - one.sent_ms >= RESEND_MS + peers.patience_ms([one.number]):
@@ -475,9 +478,11 @@ class Leader:
             if is_behind or (is_late and one.sent_serial < serial) or (syncs and one.read_only_until_ms < now_ms):
                 self._send(one, syncs, False)
             is_waiting |= (is_behind or owes_answer) and peers.usable(one.number)
+            if lacks_entries and not is_behind:
+                self._tick_within(max(LATE_MS, one.updated_ms + LAZY_MS - now_ms))
         if waiting or is_large:
-            self._tick_within(LAZY_MS)
+            self._tick_within(LATE_MS)
         elif tail.entries:
-            self._tick_within(max(LAZY_MS, self._checkpoint_ms - now_ms))
+            self._tick_within(max(LATE_MS, self._checkpoint_ms - now_ms))
         elif is_waiting:
             self._tick_within(RESEND_MS)

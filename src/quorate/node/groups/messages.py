@@ -98,12 +98,12 @@ class Accept(GroupMessage, frozen=True, tag=202):
     """True if the voter must first apply the entries up to `stable`."""
     term_ends: Annotated[tuple[Ballot, ...], Meta(max_length=TERM_ENDS_MAX)] = ()
     """The leader's `Tail.term_ends`, if the voter may have to skip entries."""
-    replies: Annotated[tuple[ForwardReply, ...], Meta(max_length=REPLIES_MAX)] = ()
+    early_replies: Annotated[tuple[ForwardReply, ...], Meta(max_length=REPLIES_MAX)] = ()
     """Answers to requests that the voter has forwarded. They hold only if it accepts this message."""
     wants_answer: bool = True
 
     def weigh(self) -> int:
-        return LIGHT_BYTES + sum(map(size_of, self.entries)) + sum([reply.weigh() for reply in self.replies])
+        return LIGHT_BYTES + sum(map(size_of, self.entries)) + sum([reply.weigh() for reply in self.early_replies])
 
     def check(self, checks: Checks) -> None:
         _check_entries(self.previous, self.entries, checks)

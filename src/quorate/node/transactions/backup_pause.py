@@ -65,6 +65,16 @@ class BackupPause:
         self._running -= 1
         return result
 
+    def counted(self, close: Callable[[], None]) -> Callable[[], None]:
+        """Count a transaction as running until the returned function is called in place of `close`."""
+
+        def end() -> None:
+            self._running -= 1
+            close()
+
+        self._running += 1
+        return end
+
     def drain(self, done: Callable[[None], None]) -> None:
         self._backups += 1
         self.renew()

@@ -43,8 +43,10 @@ from quorate.node.transactions.protocol import (
     PREPARE,
     RELEASE,
     RESERVE,
+    RUN,
     CommitRequest,
     CommitResult,
+    RunProgram,
     Watch,
     primary_of,
 )
@@ -70,6 +72,7 @@ class Committer:
         backup_pause: BackupPause,
     ) -> None:
         self._node = node
+        self._groups = groups
         self._deliveries = deliveries
         self._origin_nodes = origin_nodes
         self._backup_pause = backup_pause
@@ -92,6 +95,17 @@ class Committer:
             return
         commit = _Commit(self._node, request, self._distance_ms())
         run(self._backup_pause.outside(partial(self._run, commit, reply)), _ignore)
+
+    def may_run(self, keys: Sequence[KeyName]) -> bool:
+        # A paused program would hold up even a command on one key, which a backup need not stop.
+        return len(keys) <= limits.ONE_ROUND_KEYS_MAX and not self._backup_pause.holds and self.in_one_group(keys)
+
+    def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
+        request, close = self.label(PutRequest(*key, step=Step(RUN, puts=program)))
+        return request, self._backup_pause.counted(close)
+
+    def serve_programs(self, run: RunProgram) -> None:
+        self._groups.executor.run_program = run
 
     def read_speculatively(self, key: KeyName) -> GetResult | None:
         return self._read_speculatively(self._live(key))

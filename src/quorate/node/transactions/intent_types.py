@@ -52,7 +52,7 @@ class Pending(msgspec.Struct, array_like=True, frozen=True, gc=False):
 class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Makes a put a step of a transaction. `node.transactions.protocol` lists the actions."""
 
-    action: Annotated[int, Meta(ge=1, le=13)]
+    action: Annotated[int, Meta(ge=1, le=14)]
     transaction: Hash = 0
     """The transaction's id. In a `RESERVE`, the number of the member that runs the transaction."""
     ticket: Hash = 0
@@ -65,7 +65,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """In a `RESERVE`, how long the lock lasts. In an `APPLY`, nonzero if the sender will request the disk sync
     later."""
     puts: Body = b""
-    """In a `COMMIT_ALL`, the encoded puts of the other keys."""
+    """In a `COMMIT_ALL`, the encoded puts of the other keys. In a `RUN`, the program."""
 
 
 Trace = Annotated[int, Meta(ge=0, le=7)]

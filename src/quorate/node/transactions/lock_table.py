@@ -32,8 +32,8 @@ from quorate.node.transactions.protocol import (
     PREPARE,
     RELEASE,
     RESERVE,
+    RUN,
     WRITE,
-    is_ordinary,
 )
 
 _CHECK_INTERVAL_MS: Final = 250
@@ -114,13 +114,13 @@ class LockTable:
         `left`."""
         lock = self._locks.get(key)
         is_own = lock is not None and step is not None and lock.ticket == step.ticket
-        if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
+        if step is None or step.action in (RESERVE, RUN) or (step.action == WRITE and not is_own):
             if step is not None and step.action == RESERVE and (lock is None or step.ticket <= lock.ticket):
                 last = lock or _Lock(0, [], self._node.ports.clock.monotonic_ms())
                 self._lock(key, _Lock(step.ticket, last.waiting, last.since_ms), step)
             elif lock is not None and not isinstance(one.request, GetRequest):
                 self._hold(one, lock.waiting)
-                if is_ordinary(step):
+                if step is None or step.action != RESERVE:
                     self._give_way_in_time(key, one, lock)
                 return False
             return True

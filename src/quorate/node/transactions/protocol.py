@@ -16,10 +16,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutReply
+from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutReply, PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import adopts
 from quorate.node.pages.adoption import Builder
+from quorate.node.pages.page_set import PageSet
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.intent_types import KeyName, Step
 
@@ -46,6 +47,8 @@ WRITE: Final = 12
 """An ordinary put by the holder of the key's lock. It also releases the lock."""
 COMMIT_ALL: Final = 13
 """Commit without intents, because all keys are in one replica group (`node.groups.commits`)."""
+RUN: Final = 14
+"""Run a whole transaction at the group's leader (`node.groups.programs`)."""
 
 NO_VERSION: Final = {1: 1}
 """A version that no key has, because member 0 does not exist."""
@@ -63,7 +66,7 @@ def is_ordinary(step: Step | None) -> bool:
 
 def is_repeatable(step: Step | None) -> bool:
     """True if a numbered put with this step may be sent again, because it finds the reply to its first attempt."""
-    return step is None or step.action in (WRITE, COMMIT_ALL)
+    return step is None or step.action in (WRITE, COMMIT_ALL, RUN)
 
 
 def is_speculative(request: object) -> bool:
@@ -144,12 +147,46 @@ class Watch(Protocol):
     def close(self) -> None: ...
 
 
+class LeaderKeys(Protocol):
+    """A group's latest records, on which its leader runs one program. After a failure that is not the caller's, the
+    program's result and writes are dropped."""
+
+    def wall_ms(self) -> int: ...
+
+    def get(self, name: KeyName) -> GetResult | Failure: ...
+
+    def put(self, request: PutRequest) -> GetResult | PutResult | Failure: ...
+
+    def pages(self, name: KeyName) -> PageSet:
+        """Return the pages of a key that the program has read."""
+        ...
+
+    def savepoint(self) -> int: ...
+
+    def roll_back(self, savepoint: int) -> None: ...
+
+
+RunProgram = Callable[[bytes, LeaderKeys], bytes | None]
+"""Runs a program without a pause. Returns its result, or None to decline it."""
+
+
 class Transactions(Protocol):
     """The node's operations that the data layer needs for transactions and blocking commands."""
 
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
         """Write all keys or none, at one moment between the call and the reply."""
         ...
+
+    def may_run(self, keys: Sequence[KeyName]) -> bool:
+        """True if one leader can run a program on these keys."""
+        ...
+
+    def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
+        """Like `label`, for the put that takes a program to the leader of its first key. If that put is done, its
+        only outcome is the program's result."""
+        ...
+
+    def serve_programs(self, run: RunProgram) -> None: ...
 
     def read_speculatively(self, key: KeyName) -> GetResult | None:
         """Read this node's own copy, which may be outdated or undecided. If it returns None, use a get."""

@@ -191,6 +191,8 @@ class Account:
 
     def __init__(self, name: str, user: User) -> None:
         self.name = name
+        self.user = User(user.read, user.write, user.admin)
+        """The user's rights, without the passwords."""
         self.everything = user.admin
         """True if the user has every right."""
         self._write = [pattern.encode() for pattern in user.write]

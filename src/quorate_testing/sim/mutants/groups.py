@@ -12,6 +12,7 @@ from quorate.node.groups.follower import Follower
 from quorate.node.groups.handover import Copier
 from quorate.node.groups.leader import Leader
 from quorate.node.groups.loads import Loads
+from quorate.node.groups.programs import GroupKeys
 from quorate.node.groups.service import Groups
 from quorate.node.groups.tail import Fate, Tail
 from quorate.node.groups.tail_store import TailStore
@@ -123,6 +124,19 @@ def old_proposals_are_taken_as_decided(patches: Patches) -> None:
 @mutant("Listings and backups read storage without waiting for the tails.", CHECKS, OPTIONS, WHY, SCENARIO)
 def readers_ignore_the_tails(patches: Patches) -> None:
     patches.replace(TailStore, "_wait", lambda self, tails, then: then(True))
+
+
+@mutant("A follower passes on an early reply although it has refused its entry.", CHECKS, OPTIONS, WHY, SCENARIO)
+def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
+    def pass_on(self: Any, member: int, message: Any, is_stored: bool) -> None:
+        genuine(self, member, message, True)
+
+    genuine = patches.replace(Follower, "pass_on", pass_on)
+
+
+@mutant("A program that the leader declines keeps the writes that it has made.", CHECKS, OPTIONS, WHY, SCENARIO)
+def a_declined_program_keeps_its_writes(patches: Patches) -> None:
+    patches.replace(GroupKeys, "roll_back", lambda self, savepoint: None)
 
 
 @mutant(

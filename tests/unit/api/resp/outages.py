@@ -6,10 +6,11 @@ from typing import Any
 
 from quorate.base.failure import Failure
 from quorate.node.requests import PutRequest
-from quorate.node.transactions.protocol import COMMIT, COMMIT_ALL
+from quorate.node.transactions.protocol import COMMIT, COMMIT_ALL, RUN
 from tests.unit.transaction_cluster import TransactionCluster
 
 KEY = "b:jobs"
+COMMITS = (COMMIT, COMMIT_ALL, RUN)
 
 
 class Outage:
@@ -25,7 +26,7 @@ class Outage:
 
     def _send(self, request: PutRequest, reply: Any) -> None:
         failure = Failure("unknown", "no answer")
-        if self._ended or (self.commit is None and request.step and request.step.action not in (COMMIT, COMMIT_ALL)):
+        if self._ended or (self.commit is None and request.step and request.step.action not in COMMITS):
             self._put(request, reply)
         elif self.commit is None and self._done:
             self.commit = request

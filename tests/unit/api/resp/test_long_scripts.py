@@ -159,6 +159,7 @@ def test_other_scripts_run_during_a_long_one_and_see_nothing_of_it(monkeypatch: 
         return run(self, *arguments)
 
     monkeypatch.setattr(Scripts, "run", noting)
+    clients.cluster.nodes[1].transactions().may_run = lambda keys: False  # A leader would add a run that it declines.
     script = "redis.setresp(3) " + COUNT + "return redis.call('GET', KEYS[2]) == nil and ARGV[1]"
     long.send(("EVAL", script, 2, "n", "none", "own"))
     other.send(("GET", "n"), ("EVAL", "return {redis.call('GET', KEYS[1]) == false, ARGV[1]}", 1, "k", "other"))

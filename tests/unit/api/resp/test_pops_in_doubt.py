@@ -7,12 +7,19 @@ from typing import Any
 import pytest
 
 from quorate.base import limits
+from quorate.node.transactions.committer import Committer
 from tests.unit.api.resp.outages import KEY, Outage
 from tests.unit.transaction_cluster import Client, TransactionCluster
 
 ONE_KEY = ("BLPOP", KEY, 0)
 TWO_KEYS = ("BLPOP", "b:empty", KEY, 0)
 MOVE = ("BLMOVE", KEY, "b:work", "LEFT", "LEFT", 0)
+
+
+@pytest.fixture(autouse=True, params=["at the leader", "at the client's node"])
+def place(request, monkeypatch):
+    if request.param != "at the leader":
+        monkeypatch.setattr(Committer, "may_run", lambda self, keys: False)
 
 
 def begin(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCluster, Client, Outage]:

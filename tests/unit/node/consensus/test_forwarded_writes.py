@@ -190,6 +190,7 @@ def test_a_key_keeps_one_receipt_for_each_sender_also_after_its_restart() -> Non
 def test_a_reply_that_is_too_large_to_store_is_unknown() -> None:
     scene = Scene()
     scene.cluster.put(scene.proposer, b"k", bytes(REPLIES_BYTES_MAX))
+    scene.cluster.world.run(2_000)  # The origin has been idle, and so gets no early reply.
     scene.send(PutRequest(b"b", b"k", changes=(Change(EXCHANGE, b"", b"new"),)))
     scene.fail("kill", 2)
     assert [reply.kind for reply in scene.replies] == ["unknown"]

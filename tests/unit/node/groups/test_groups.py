@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 from hiredis import ReplyError
 
@@ -19,38 +17,8 @@ from quorate.node.requests import PutRequest
 from quorate.node.store import MembershipChange
 from tests.planted_bugs import caught
 from tests.unit.bucket_commands import records_of, restore
-from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
-
-GROUP = (1, 2, 3)
-
-
-class GroupCluster(TransactionCluster):
-    """Node 1 leads, and every node has compared its storage with the others."""
-
-    def __init__(self, size=3, **more):
-        self.drops: Callable[..., bool] = lambda sender, target, message: False
-        super().__init__(size, anti_entropy=True, **more)
-        self.world.run(3_000)
-        assert self.client(1).call("MSET", "b:x", 0, "c:y", 0) == b"OK"
-        self.world.run(3_000)
-        self.sent.clear()
-
-    def transmit(self, sender, target, message):
-        if not self.drops(sender, target, message):
-            super().transmit(sender, target, message)
-
-    def count(self, kind):
-        return sum(isinstance(message, kind) for _, _, message in self.sent)
-
-    def leaders(self):
-        groups = {number: self.nodes[number].groups.groups.get(GROUP) for number in self.running()}
-        return [number for number, group in groups.items() if group is not None and group.leader is not None]
-
-    def values_at(self, node):
-        return self.client(node).call("MGET", "b:x", "c:y")
-
-    def raise_level(self):
-        assert not isinstance(self.call(self.nodes[1].raise_feature_level), Failure)
+from tests.unit.node.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.transaction_cluster import TRANSFER
 
 
 def test_a_transaction_takes_one_round():
@@ -69,6 +37,7 @@ def test_transactions_commit_in_a_bucket_that_was_deleted_before():
 
 def test_transactions_that_wait_for_one_key_share_a_commit():
     cluster = GroupCluster()
+    cluster.run_here(2)
     clients = [cluster.client(2) for _ in range(9)]
     for number, client in enumerate(clients):
         client.send_multi([("SET", f"b:own{number}", 1), ("INCR", "b:x")])

@@ -60,5 +60,7 @@ def test_the_work_of_a_command_does_not_grow_with_the_collection(pattern: str, m
         return RegisterValue(next_event, clock, key, record, *others)
 
     monkeypatch.setattr("quorate.data.transactions.workspace.RegisterValue", counted)
-    TransactionCluster().client(1).multi([pattern.format(at).split() for at in range(10 * ELEMENTS_MIN)])
+    cluster = TransactionCluster()
+    cluster.run_here(1)
+    cluster.client(1).multi([pattern.format(at).split() for at in range(10 * ELEMENTS_MIN)])
     assert max(sizes) <= ELEMENTS_MIN + 1

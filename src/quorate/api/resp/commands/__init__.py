@@ -31,14 +31,23 @@ from quorate.api.resp.commands import (
     strings,
     transactions,
 )
+from quorate.api.resp.programs import at_leader
 
 _TYPES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
 _KEYS = (expiry, generic, all_keys)
 _MODULES = (native, *_TYPES, *_KEYS, clients, cluster, connection, transactions, scripts, pubsub, introspection, info)
 
 
+_AT_LEADER = (
+    *("lpush", "rpush", "lpushx", "rpushx", "lset", "ltrim", "lrem", "linsert"),
+    *("xadd", "xack", "xdel", "xtrim", "xclaim", "xautoclaim"),
+    *("zremrangebyscore", "zremrangebyrank", "zremrangebylex"),
+)
+"""The commands of queues that read a key and then write it. Pops, `MULTI` and scripts go to the leader on their own."""
+
+
 def _table(commands: list[Command]) -> dict[bytes, Command]:
-    table = {command.name.upper().encode(): command for command in commands}
+    table = {one.name.upper().encode(): at_leader(one) if one.name in _AT_LEADER else one for one in commands}
     assert len(table) == len(commands), "each command has one definition"
     return table
 

@@ -5,20 +5,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Callable
 from math import isfinite
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.blocked import Request, Taken, blocking, pause_among_keys
+from quorate.api.resp.blocked import Request, blocking, popping
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands.sorted_sets import pairs_reply
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.api.resp.pops import taking
 from quorate.base.errors import CallerError
-from quorate.data.keys import Key
 from quorate.data.types import lists, queues
 from quorate.node.crdt.elements import LIST, SORTED_SET
 
@@ -71,17 +69,10 @@ def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, en
     named = [call.key(name) for name in names]
     name_of = dict(zip(reversed(named), reversed(names), strict=True))
 
-    async def take(inside: Call, keys: Sequence[Key], waited: bool) -> Taken | None:
-        for at, key in enumerate(keys):
-            await pause_among_keys(inside, at)
-            if waited and not await queues.holds(inside, key, kind):
-                continue
-            if taken := await queues.take(inside, key, kind, last, count):
-                reply = replies.array([replies.bulk(name_of[key]), *encode(taken, inside.resp3)])
-                return Taken(reply, taken.requeue)
-        return None
+    def reply_of(taken: queues.Popped) -> bytes:
+        return replies.array([replies.bulk(name_of[taken.key]), *encode(taken, call.resp3)])
 
-    return Request(list(dict.fromkeys(named)), take, None, kind, offers=partial(queues.holds, kind=kind))
+    return popping(queues.Take(list(dict.fromkeys(named)), kind, last, count), reply_of)
 
 
 def _single(name: str, kind: bytes, last: bool, which: str) -> Command:
@@ -128,15 +119,8 @@ def _move(call: Call, arguments: list[bytes]) -> Request:
     """BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout, or BRPOPLPUSH source destination timeout"""
     from_last, to_last = [_is_last(text, LIST) for text in arguments[3:-1]] or (True, False)
     source, target = call.key(arguments[1]), call.key(arguments[2])
-    timeout_ms = _timeout_ms(arguments[-1])
-
-    async def take(inside: Call, keys: Sequence[Key], waited: bool) -> Taken | None:
-        if waited and not await queues.holds(inside, source, LIST):
-            return None
-        moved = await queues.move(inside, source, target, from_last, to_last)
-        return None if moved is None else Taken(replies.bulk(moved.value), moved.requeue)
-
-    return Request([source], take, timeout_ms, LIST, (target,), replies.null)
+    take = queues.Take([source], LIST, from_last, 1, target, to_last)
+    return popping(take, lambda moved: replies.bulk(moved.value), _timeout_ms(arguments[-1]))
 
 
 COMMANDS = [

@@ -120,10 +120,8 @@ async def lmove(call: Call, arguments: list[bytes]) -> bytes:
     from_left, to_left = ends[0] == b"LEFT", ends[1] == b"LEFT"
     if not pops.can_requeue(call, [source, target]):
         return replies.optional(await lists.move(call, source, target, from_left, to_left), call.resp3)
-    moved = await pops.taking(
-        call, [source, target], lambda inside: queues.move(inside, source, target, not from_left, not to_left)
-    )
-    return replies.optional(None if moved is None else moved.value, call.resp3)
+    moved = await pops.run_take(call, queues.Take([source], LIST, not from_left, 1, target, not to_left))
+    return replies.optional(moved.value if isinstance(moved, queues.Moved) else None, call.resp3)
 
 
 COMMANDS = [

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from math import inf
 from typing import Final
 
 import msgspec
 
 from quorate.api.arguments import NOT_AN_INTEGER
-from quorate.api.resp import replies
+from quorate.api.resp import programs, replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import flag, integer_amount, parse_options
@@ -21,16 +22,18 @@ from quorate.api.resp.scripting import libraries
 from quorate.api.resp.scripting.calls import ScriptCalls
 from quorate.api.resp.scripting.libraries import Library
 from quorate.api.resp.scripting.sandbox import Invocation
-from quorate.api.resp.scripting.scripts import CHANNEL, ScriptIsLong, flags_of
+from quorate.api.resp.scripting.scripts import CHANNEL, MISSING, ScriptIsLong, flags_of
 from quorate.base.errors import CallerError
 from quorate.data.glob import compile_glob, matches
-from quorate.data.keys import require_no_conflicts
+from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
+from quorate.data.transactions.at_leader import Declined
 from quorate.data.transactions.lookahead import Lookahead
 from quorate.data.typed import dumps
 
 _GROUP: Final = "scripting"
-_MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")
+_DECLINED_MS: Final = 1_000
+"""For this long, a script that a leader has declined runs on the client's node."""
 _DUMPED: Final = b"application/vnd.quorate.functions+json"
 _POLICIES: Final = (b"APPEND", b"REPLACE", b"FLUSH")
 _PATTERN_BYTES_MAX: Final = 1024
@@ -65,11 +68,27 @@ def _evaluate(name: str, read_only: bool) -> DataCommand:
             digest = arguments[1].lower() if by_digest else await _load(call, arguments[1])
             source = scripts.body_of(digest) if by_digest else arguments[1]
             if source is None:
-                return _MISSING
+                return MISSING
             only_reads = read_only or b"no-writes" in flags_of(source)
-        return await until_known(call, keys, _Runs(digest, source, invocation, only_reads).run)
+        there = None if is_function else partial(_at_leader, keys, digest, arguments[2:], only_reads)
+        return await until_known(call, keys, _Runs(digest, source, invocation, only_reads).run, there=there)
 
     return run
+
+
+async def _at_leader(keys: list[Key], digest: bytes, arguments: list[bytes], only_reads: bool, call: Call) -> bytes:
+    server, now_ms = call.connection.server, call.database.clock.monotonic_ms()
+    scripts = server.scripts
+    if now_ms < scripts.declined_ms.get(digest, -inf) + _DECLINED_MS or not programs.may_send(call, keys):
+        raise Declined
+    try:
+        name = b"EVALSHA_RO" if only_reads else b"EVALSHA"
+        return await programs.run_command(call, keys, [name, digest, *arguments], only_reads)
+    except Declined:
+        if (source := scripts.body_of(digest)) is not None:
+            scripts.declined_ms[digest] = call.database.clock.monotonic_ms()
+            server.store.publish(CHANNEL, source, True)  # The leader may lack it.
+        raise
 
 
 class _Runs:
@@ -85,7 +104,8 @@ class _Runs:
         scripts, workspace = call.connection.server.scripts, call.workspace
         assert workspace is not None, "a script is a transaction"
         clock, long_steps = call.database.clock, call.database.long_steps
-        if long_steps.is_spent:  # Each script's time is limited, but a pipeline of scripts must yield too.
+        # Each script's time is limited, but a pipeline of scripts must yield too. A leader does that between programs.
+        if long_steps.is_spent and not workspace.at_leader:
             await long_steps.wait()
         lookahead, began_ms = Lookahead(workspace, self._misses), clock.monotonic_ms()
         try:
@@ -96,6 +116,8 @@ class _Runs:
                     with workspace.savepoint():
                         return scripts.run(*self._script, ScriptCalls(call.fork(), self._only_reads, lookahead))
                 except ScriptIsLong:
+                    if workspace.at_leader:
+                        await call.pause()
                     lookahead = Lookahead(workspace, self._misses)
                 finally:
                     long_steps.note(clock.monotonic_ms() - began_ms)

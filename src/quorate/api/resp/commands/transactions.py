@@ -19,7 +19,7 @@ from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.queued_commands import Transaction
+from quorate.api.resp.pipeline import Transaction
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.data.transactions.runner import watch

@@ -100,6 +100,8 @@ class ScriptCalls:
             return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
         if name in _PUBLISHING:
             return self._publish(arguments[1], arguments[2], name == b"SPUBLISH")
+        if call.workspace.at_leader:
+            return execute(call, command, arguments)
         call.connection.track(command, arguments, call.selected)
         names = call.connection.key_names(command, arguments, call.selected)
         session = self._lookahead.session_for(call, [split_name(one) for one in names])

@@ -24,6 +24,7 @@ from quorate.data.failures import Failed
 CHANNEL: Final = b"\0script"
 """The channel on which nodes publish new scripts. A client that publishes there only loads a script."""
 FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
+MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")
 _FIRST_LINE_BYTES_MAX: Final = 1024
 _OWN_PLACE: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
 """The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
@@ -67,6 +68,8 @@ class Scripts:
         self._sandbox: LuaSandbox | None = None
         self.long_runs: list[Commands] = []
         """The scripts that are running in steps."""
+        self.declined_ms: dict[bytes, float] = {}
+        """When a leader has last declined each script (`api.resp.programs`)."""
 
     def __contains__(self, digest: bytes) -> bool:
         return digest in self._bodies
@@ -113,6 +116,7 @@ class Scripts:
     def clear(self) -> None:
         self._bodies.clear()
         self._functions.clear()
+        self.declined_ms.clear()
         self._bytes = 0
         self._sandbox = None
 
@@ -168,6 +172,7 @@ class Scripts:
     def _forget(self, digest: bytes) -> None:
         self._bytes -= len(self._bodies.pop(digest, b""))
         self._functions.pop(digest, None)
+        self.declined_ms.pop(digest, None)
 
 
 def digest_of(body: bytes) -> bytes:
