@@ -8,9 +8,10 @@ from itertools import islice
 import pytest
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.base.keyspace import prefix_end
 from quorate.base.ports import Space, WriteOperation
 from quorate.cli.connections.link import Link
-from quorate.node.repair.saved_trees import remove_trees
+from quorate.node.repair.saved_trees import PREFIX
 from tests.conftest import MakeCluster
 from tests.settled import differing, eventually, wait_until_hints_are_home
 
@@ -40,7 +41,7 @@ def test_repair_brings_back_what_a_disk_lost_or_had_flipped(make_cluster: MakeCl
             (Space.DATA, key, stored[:-1] + bytes([stored[-1] ^ 1])) for key, stored in pairs[10:]
         ]
         engine.write(lost + flipped)
-        remove_trees(engine)
+        engine.write([(Space.META, key, None) for key, _ in engine.scan(Space.META, PREFIX, prefix_end(PREFIX))])
     finally:
         engine.close()
     cluster.restart(2)

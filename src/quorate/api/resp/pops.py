@@ -255,17 +255,15 @@ async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, c
     return cast(queues.Popped | None, await run_take(call, queues.Take(list(keys), kind, last, count)))
 
 
-async def run_take(call: Call, take: queues.Take) -> queues.Popped | queues.Moved | None:
+async def run_take(call: Call, take: queues.Take) -> Returnable | None:
     """Run a pop or move that does not block."""
     keys = take.keys if take.target is None else [*take.keys, take.target]
 
-    async def there(call: Call) -> queues.Popped | queues.Moved | None:
+    async def there(call: Call) -> Returnable | None:
         ran = await programs.run_take(call, take)
         return ran.popped or ran.moved
 
-    here: Taking[queues.Popped | queues.Moved] = partial(take.run, will_undo=can_requeue(call, keys))
-    taken: queues.Popped | queues.Moved | None = await taking(call, keys, here, there)
-    return taken
+    return await taking(call, keys, partial(take.run, will_undo=can_requeue(call, keys)), there)
 
 
 async def take_value(call: Call, key: Key) -> bytes | None:

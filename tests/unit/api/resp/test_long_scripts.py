@@ -125,6 +125,7 @@ def test_many_undeclared_keys_take_few_runs(nodes: int) -> None:
 def test_a_few_undeclared_keys_need_no_rerun_unless_the_local_copy_is_stale() -> None:
     clients = Clients(3)
     client, database = clients.client(), clients.servers[1].database
+    clients.cluster.nodes[1].transactions().may_run = lambda keys: False
     read, add = "return redis.call('GET', 'job')", "return redis.call('INCR', 'job')"
     assert (answer(client, "EVAL", add, 1, "queue"), database.workspaces) == (1, 1)
     for script, wanted in ((read, b"2"), (add, 4)):

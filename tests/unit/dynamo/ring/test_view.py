@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.dynamo.ring.view import BucketView, Placement, fixed_view
+from quorate.dynamo.ring.view import BucketView, fixed_view
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.view import NodeView
 from tests.unit.dynamo.ring.staged_rings import ring_of
@@ -14,8 +14,12 @@ TABLE = BucketTable().changed(b"single", {"n": "1"}).changed(b"wide", {"n": "5",
 
 
 def described(view: BucketView) -> object:
-    properties = {name: getattr(view, name) for name in BucketView.__slots__ if name != "placements"}
-    return properties, [{name: getattr(one, name) for name in Placement.__slots__} for one in view.placements]
+    return fields_of(view) | {"placements": [fields_of(one) for one in view.placements]}
+
+
+def fields_of(thing: object) -> dict[str, object]:
+    values = {name: getattr(thing, name) for name in dir(thing) if not name.startswith("_")}
+    return {name: value for name, value in values.items() if not callable(value)}
 
 
 @pytest.mark.parametrize("members", [1, 3, 7])

@@ -77,18 +77,17 @@ def a_declined_script_runs_once():
     assert cluster.client(3).call("GET", "b:x") == b"1" and cluster.counter("transactions_declined") == 1
 
 
-@pytest.mark.sources
-@pytest.mark.parametrize(
-    ("scenario", "bug"),
-    [
-        (an_early_reply_needs_its_entry, "a-refused-early-reply-is-passed-on"),
-        (a_declined_script_runs_once, "a-declined-program-keeps-its-writes"),
-    ],
-)
-def test_each_scenario_holds_and_notices_its_bug(scenario, bug):
+@pytest.mark.parametrize("scenario", [an_early_reply_needs_its_entry, a_declined_script_runs_once])
+def test_the_scenario_holds(scenario):
     scenario()
-    with caught(bug):
-        scenario()
+
+
+@pytest.mark.sources
+def test_each_scenario_notices_its_bug():
+    with caught("a-refused-early-reply-is-passed-on"):
+        an_early_reply_needs_its_entry()
+    with caught("a-declined-program-keeps-its-writes"):
+        a_declined_script_runs_once()
 
 
 def test_a_large_element_is_popped_once_and_not_kept_in_its_key():
