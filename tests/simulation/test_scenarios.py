@@ -211,10 +211,10 @@ def test_a_home_and_its_fallback_count_once() -> None:
     links[slow, coordinator].set_delay(2_500.0, 0.1)
     story.cluster.machines[coordinator].disk.sync_min_ms = 6_000.0
     answers = story.put(coordinator, b"k", b"value", timeout_ms=4_000)
-    story.passes(3_500)
-    assert story.copies(b"k", b"value") == 1, "the hint has gone home"
+    story.passes(300)
+    assert story.simulation.wait_until(lambda: story.copies(b"k", b"value") == 1, 2_000), "the hint goes home"
     assert answers == []
-    story.passes(1_000)
+    story.passes(4_500)
     assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
 
 

@@ -21,6 +21,7 @@ _NUMBERS = [("SET", f"b:{number}", 1) for number in range(1, 41)]
 
 def test_each_key_is_read_once() -> None:
     cluster = TransactionCluster()
+    cluster.run_here(1)
     cluster.nodes[1].transactions().read_speculatively = lambda key: None  # So each read is a message.
     client = cluster.client(1)
     client.multi([*TRANSFER, *_NUMBERS])
@@ -39,6 +40,7 @@ def test_a_write_between_two_runs_does_not_half_show(kind: str) -> None:
     other.multi([*TRANSFER, *_NUMBERS])
     cluster.world.run(2_000)
     # Node 1 has to ask the other nodes for each key, which takes time.
+    cluster.run_here(1)
     cluster.nodes[1].transactions().read_speculatively = lambda key: None
     client.send(("EVAL", _SUM, 1, "b:x", 40, kind))
     cluster.world.run(10)
