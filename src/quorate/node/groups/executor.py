@@ -41,6 +41,7 @@ from quorate.node.transactions.lock_table import LockTable
 from quorate.node.transactions.protocol import (
     APPLY,
     COMMIT_ALL,
+    RESERVE,
     RUN,
     RunProgram,
     is_repeatable,
@@ -266,11 +267,12 @@ class Executor:
         key = storage_key(node.place(view.bucket(bucket), bucket, name[1])[0], bucket, name[1])
         if not (may_commit_together(node, self._live_buckets, key) and self._serves(leader, key)):
             return None
+        keys.is_held = self._lock_table.holds_off(key, 0)
         if keys.first is not None and key == keys.first.key:
-            return keys.first
+            return None if keys.is_held else keys.first
         held = latest_record(self._registers, leader.tail, leader, key)
         pending = pending_of(held.register)
-        keys.is_held = self._lock_table.holds_off(key, 0) or (pending is not None and pending.intent is not None)
+        keys.is_held |= pending is not None and pending.intent is not None
         if self._must_load(leader, key, held):
             keys.unloaded.append(key)
         return None if keys.is_held else self._begin(key, held, [request], None, keys)
@@ -289,6 +291,8 @@ class Executor:
         one.outcome = result
         if not isinstance(request, PutRequest) or isinstance(result, Blocked):
             has_written = False
+        elif request.step is not None and request.step.action == RESERVE:
+            leader.keep_current(request.step.transaction)  # That member is about to read its own copies.
         elif request.delivery is not None:
             origin = request.delivery.member
             if request.condition == IF_UNCHANGED and origin != self._node.ports.number:

@@ -34,9 +34,11 @@ from quorate.node.transactions.protocol import (
     RESERVE,
     RUN,
     WRITE,
+    is_ordinary,
 )
 
 _CHECK_INTERVAL_MS: Final = 250
+_PROGRAM_WAITS_MS: Final = 20
 _BUSY: Final = Failure("overloaded", "too many requests wait for a transaction on this key", [], 100)
 _BACKING_UP: Final = Failure("overloaded", "transactions on several keys wait for a backup to begin", [], 100)
 
@@ -114,13 +116,17 @@ class LockTable:
         `left`."""
         lock = self._locks.get(key)
         is_own = lock is not None and step is not None and lock.ticket == step.ticket
-        if step is None or step.action in (RESERVE, RUN) or (step.action == WRITE and not is_own):
+        if step is not None and step.action == RUN and lock is not None and not one.waits:
+            self._hold(one, lock.waiting)
+            self._node.ports.scheduler.call_later(_PROGRAM_WAITS_MS, partial(self._stop_waiting, key, one))
+            return False
+        if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
             if step is not None and step.action == RESERVE and (lock is None or step.ticket <= lock.ticket):
                 last = lock or _Lock(0, [], self._node.ports.clock.monotonic_ms())
                 self._lock(key, _Lock(step.ticket, last.waiting, last.since_ms), step)
             elif lock is not None and not isinstance(one.request, GetRequest):
                 self._hold(one, lock.waiting)
-                if step is None or step.action != RESERVE:
+                if is_ordinary(step):
                     self._give_way_in_time(key, one, lock)
                 return False
             return True
@@ -151,6 +157,13 @@ class LockTable:
 
         self._locks[key] = lock
         wait(step.lease_ms, INTENT_WAIT_MS_MAX)
+
+    def _stop_waiting(self, key: bytes, program: WaitingRequest) -> None:
+        """A program never breaks a lock. The leader declines it instead, and its node then waits with a ticket."""
+        if key in self._locks and program in self._locks[key].waiting:
+            self._locks[key].waiting.remove(program)
+            program.waits += 1
+            self._node.queues.resume(key, [program])
 
     def _give_way_in_time(self, key: bytes, write: WaitingRequest, met: _Lock) -> None:
         def look() -> None:

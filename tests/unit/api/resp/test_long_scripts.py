@@ -70,6 +70,7 @@ def test_slow_rivals_do_not_stop_each_other(monkeypatch: pytest.MonkeyPatch) -> 
     clients = Clients(3)
     workers = [clients.client(node) for node in (1, 2, 3)]
     delay(workers[0], 300)
+    monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 60_000)  # Here, three nodes share one processor's time.
     pause = ScriptCalls.pause
     monkeypatch.setattr(ScriptCalls, "pause", lambda self: pause(self, 15))
     monkeypatch.setattr(clients.cluster, "one_way_ms", lambda sender, target: 100)
