@@ -144,6 +144,9 @@ class _PutForward(RegisterForward):
         super().__init__(path.node, path.leases, put)
         self._is_numbered = self._is_numbered and not is_relayed
         self.candidates, self._may_lead = targets, may_lead
+        self._groups = path.groups
+        self._leads_for_sender = may_lead and is_relayed
+        """True if this node takes over from a silent leader, and leaves it to the sender to repeat the write."""
 
     def _on_failure(self, failure: Failure) -> None:
         if failure is UNCONFIRMED_PUT:
@@ -158,7 +161,15 @@ class _PutForward(RegisterForward):
         return self._may_lead and self._may_be_repeated()
 
     def _should_take_over(self, is_last_third: bool) -> bool:
-        return self._may_take_over() and (is_last_third or self._has_target_stopped())
+        return (self._leads_for_sender or self._may_take_over()) and (is_last_third or self._has_target_stopped())
+
+    def _may_retry(self) -> bool:
+        return self._leads_for_sender or super()._may_retry()
+
+    def _give_up(self) -> None:
+        if self._leads_for_sender and self.may_have_arrived:
+            self._groups.take_over(self.job.placement)
+        super()._give_up()
 
 
 class _GetForward(ForwardOperation):

@@ -24,7 +24,8 @@ def place(request, monkeypatch):
 
 def begin(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCluster, Client, Outage]:
     cluster = TransactionCluster()
-    for command in before or [f"RPUSH {KEY} job"]:
+    # With a tombstone in its first key, a pop needs only one request.
+    for command in ("SET b:empty 1", "DEL b:empty", *(before or [f"RPUSH {KEY} job"])):
         cluster.client(2).call(*command.split())
     worker, outage = cluster.client(1), Outage(cluster, done)
     worker.send(pop)

@@ -187,6 +187,15 @@ def test_a_key_keeps_one_receipt_for_each_sender_also_after_its_restart() -> Non
     assert [len(sender.results) for sender in decode_register(body).senders] == [1]
 
 
+def test_a_paused_leader_is_replaced_for_a_node_that_is_no_replica() -> None:
+    scene = Scene(5)
+    scene.send(INCREMENT)
+    scene.cluster.world.run(500)
+    scene.send(INCREMENT)
+    scene.fail("pause", 0)
+    assert [reply.outcomes for reply in scene.replies] == [(1,), (2,)]
+
+
 def test_a_reply_that_is_too_large_to_store_is_unknown() -> None:
     scene = Scene()
     scene.cluster.put(scene.proposer, b"k", bytes(REPLIES_BYTES_MAX))

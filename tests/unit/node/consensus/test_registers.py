@@ -238,7 +238,8 @@ def test_a_replica_that_has_forgotten_votes_again_when_it_has_learned(loss: str,
     cluster.come_back(first)
     cluster.world.run(20_000)
     assert value(cluster, third).kind == "unavailable", "the old value has a majority that does not remember"
-    assert put(cluster, third, b"lost").kind == "unavailable"
+    assert put(cluster, third, b"lost").kind in ("unavailable", "unknown"), "it may wait at another replica"
+    cluster.world.run(200)
     cluster.come_back(second)
     cluster.world.run(20_000)
     assert value(cluster, first) == [b"new"]

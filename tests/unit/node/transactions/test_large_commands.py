@@ -96,6 +96,7 @@ def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: Transact
 def test_if_every_race_is_lost_mset_writes_nothing_and_del_still_works(cluster: TransactionCluster) -> None:
     client = cluster.client(1)
     client.call(*mset("old"))
+    cluster.use_intents(1)  # In one round, an MSET has no race to lose.
     lose_every_race(cluster)
     assert str(client.call(*mset("new"))).startswith("OVERLOADED")
     assert b"new" not in client.call("MGET", *KEYS)
