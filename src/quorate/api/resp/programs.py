@@ -22,7 +22,6 @@ from quorate.api.resp.listener import RespListener
 from quorate.api.resp.scripting.scripts import MISSING
 from quorate.base import limits
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
 from quorate.data import events
 from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Session
@@ -206,7 +205,7 @@ class ProgramRunner:
         return _encode(ran)
 
 
-async def _run(call: Call, program: Program) -> Ran:
+async def _run(call: Call, program: Program) -> Ran | None:
     assert call.workspace is not None
     table, clock = call.connection.server.commands, call.database.clock
     if not all(is_same_version(call.workspace.reads[key].context, seen) for key, seen in program.watched):
@@ -215,11 +214,12 @@ async def _run(call: Call, program: Program) -> Ran:
         run = table.all[program.command[0].upper()].run
         assert run is not None, "only data commands are sent"
         return Ran([encoded(await call.outcome(run(call, program.command)))])
-    ran, ends_ms = Ran(), clock.monotonic_ms() + limits.SCRIPT_COMMANDS_MS_MAX
+    ran, size_bytes, ends_ms = Ran(), 0, clock.monotonic_ms() + limits.SCRIPT_COMMANDS_MS_MAX
     for arguments in program.commands:
-        if clock.monotonic_ms() > ends_ms:
-            raise Failed(Failure("overloaded", "the transaction needs a pause"))
+        if clock.monotonic_ms() > ends_ms or size_bytes > limits.ONE_ROUND_WRITES_BYTES_MAX:
+            return None
         ran.replies.append(await execute(call, table.all[arguments[0].upper()], arguments))
+        size_bytes += len(ran.replies[-1])
     return ran
 
 

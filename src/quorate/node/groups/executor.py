@@ -84,11 +84,11 @@ def lacking_majority(node: NodeContext, missing: list[int]) -> str:
 
 
 def _commit_of(one: WaitingRequest) -> PutRequest | None:
+    """The request of `one` if it is a commit or a program, which may use other keys too."""
     request = one.request
-    is_commit = (
-        isinstance(request, PutRequest) and request.step is not None and request.step.action in (COMMIT_ALL, RUN)
-    )
-    return request if is_commit else None
+    if not isinstance(request, PutRequest) or request.step is None:
+        return None
+    return request if request.step.action in (COMMIT_ALL, RUN) else None
 
 
 class Executor:

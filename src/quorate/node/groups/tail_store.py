@@ -140,7 +140,8 @@ class TailStore:
 
     def accept(self, tail: Tail, previous: Ballot, entries: list[Entry]) -> None:
         """Make `entries` follow `previous`. If the tail lacks that entry, it must be the leader's floor."""
-        if any(map(tail.contradicts, [previous, *[entry.ballot for entry in entries]])):
+        dropped = [one.ballot for one in entries[: max(0, tail.floor.step - previous.step)]]
+        if tail.contradicts(previous) or any(map(tail.contradicts, dropped)):
             self._drop_up_to(tail, tail.last)
             tail.clear()
         if not tail.has(previous):
