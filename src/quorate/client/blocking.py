@@ -8,9 +8,12 @@ Rejected: running the asynchronous client on a hidden event loop. Each call woul
 
 from __future__ import annotations
 
+import inspect
+import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import partial, wraps
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, get_args
+from types import GenericAlias
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from quorate.base.errors import OutcomeUnknown
 
@@ -26,6 +29,8 @@ class Blocking(Generic[Inner]):
 
     def __init_subclass__(cls) -> None:
         """Copy the docstrings of the wrapped class and its methods."""
+        if Blocking not in cls.__bases__:  # A user's subclass.
+            return
         (wrapped,) = get_args(vars(cls)["__orig_bases__"][0])
         cls.__doc__ = wrapped.__doc__
         for name, member in vars(cls).items():
@@ -45,6 +50,7 @@ def blocking(
     def call(self: Blocking[Inner], /, *arguments: P.args, **options: P.kwargs) -> T:
         return finish(method(self._inner, *arguments, **options))
 
+    _detach(call)
     return call
 
 
@@ -55,15 +61,37 @@ def iterating(
 
     @wraps(method)
     def call(self: Blocking[Inner], /, *arguments: P.args, **options: P.kwargs) -> Iterator[T]:
-        items: Any = method(self._inner, *arguments, **options)
-        while True:
-            try:
-                item = finish(anext(items))
-            except StopAsyncIteration:
-                return
-            yield item
+        return _iterate(method(self._inner, *arguments, **options))
 
+    _detach(call)
     return call
+
+
+def _detach(call: Any) -> None:
+    """Make `call` look synchronous to tools that follow `__wrapped__`. `Mock(spec=…)` would return coroutines."""
+    signature, hints = inspect.signature(call), get_type_hints(call)
+    if get_origin(hints["return"]) is AsyncIterator:
+        hints["return"] = GenericAlias(Iterator, get_args(hints["return"]))
+    call.__signature__ = signature.replace(return_annotation=signature.return_annotation.removeprefix("Async"))
+    call.__annotations__ = hints
+    del call.__wrapped__
+
+
+def _iterate(items: Any) -> Iterator[Any]:
+    # An event loop on this thread would adopt the generator at its first step, and close it when the loop ends.
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(None, None)
+    try:
+        step = anext(items)
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
+    while True:
+        try:
+            item = finish(step)
+        except StopAsyncIteration:
+            return
+        yield item
+        step = anext(items)
 
 
 def finish(coroutine: Coroutine[Any, Any, T]) -> T:

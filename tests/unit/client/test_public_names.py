@@ -1,11 +1,13 @@
 """The two clients as names: alike, and loaded only when they are asked for."""
 
+import asyncio
 import inspect
 import subprocess
 import sys
 import typing
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -59,3 +61,31 @@ def test_the_synchronous_client_passes_on_the_errors_of_a_callers_function() -> 
         with pytest.raises(quorate.OutcomeUnknown) as raised:
             db.bucket("b").update("k", unknown)
         assert raised.value.retry() == "context"
+
+
+def test_a_synchronous_iteration_outlives_the_event_loop_in_which_it_began() -> None:
+    async def first_of(keys: Iterator[str]) -> str:
+        hooks = sys.get_asyncgen_hooks()
+        first = next(keys)
+        assert sys.get_asyncgen_hooks() == hooks
+        return first
+
+    with FakeCluster(1) as cluster, quorate.connect(cluster.seeds) as db:
+        for key in "abc":
+            db.bucket("b").put(key, "value")
+        keys = db.bucket("b").keys()
+        assert [asyncio.run(first_of(keys)), *keys] == ["a", "b", "c"]
+
+
+def test_the_synchronous_classes_can_be_subclassed() -> None:
+    class Audited(quorate.Bucket):
+        """Its own words."""
+
+    assert Audited.__doc__ == "Its own words."
+
+
+def test_synchronous_methods_do_not_look_asynchronous() -> None:
+    assert not inspect.iscoroutinefunction(inspect.unwrap(quorate.Bucket.delete))  # As `Mock` asks since Python 3.12.
+    assert not isinstance(mock.Mock(spec=quorate.Bucket).delete, mock.AsyncMock)
+    assert typing.get_type_hints(quorate.Bucket.keys)["return"] == Iterator[str]
+    assert "Async" not in str(inspect.signature(quorate.Bucket.keys))
