@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 class Blocking(Generic[Inner]):
-    """The base class of a synchronous class, which wraps an object of the asynchronous client."""
+    """A class of the synchronous client. It wraps the asynchronous class of the same name, which documents it."""
 
     __slots__ = ("_inner",)
 

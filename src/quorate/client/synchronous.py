@@ -1,6 +1,7 @@
 """The synchronous client: `quorate.connect`. Many threads may use one client at the same time.
 
-Its classes wrap those of the asynchronous client (see `blocking`), where all methods are documented.
+Its classes wrap those of the asynchronous client (see `blocking`), whose full docstrings `help` shows. Editors read
+only the summaries here.
 """
 
 from __future__ import annotations
@@ -75,6 +76,8 @@ Function = Callable[[Transaction], T]
 
 
 class Client(Blocking[aio.Client]):
+    """A client of a Quorate cluster. Create one with `connect`."""
+
     def __init__(self, calls: SyncCalls) -> None:
         super().__init__(aio.Client(calls))
         self._calls = calls
@@ -94,6 +97,8 @@ class Client(Blocking[aio.Client]):
         return Bucket(self._calls, commands.bucket_of(name), codec)
 
     def transaction(self, function: Function[T], timeout_ms: float | None = None) -> T:
+        """Run `function(tx)` as one transaction. It runs again after a conflict, so it should have no other effects."""
+
         async def run(transaction: transactions.Transaction) -> T:
             return function(Transaction(transaction))
 
@@ -101,6 +106,8 @@ class Client(Blocking[aio.Client]):
 
 
 class Bucket(Blocking[aio.Bucket]):
+    """A named set of keys that share their properties. Get one with `Client.bucket`."""
+
     __slots__ = ("_calls", "_codec", "_name")
 
     def __init__(self, calls: SyncCalls, name: bytes, codec: Codec | None) -> None:
@@ -128,6 +135,7 @@ class Bucket(Blocking[aio.Bucket]):
     # `get` and `put` are the hot path, so they do without coroutines.
 
     def get(self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None) -> Got:
+        """Read `key`. The result is falsy if the key is absent."""
         command = commands.get_command(self._name, key, r)
         return got_of_reply(self._calls.run(command, self._name, timeout_ms), codec or self._codec)
 
@@ -147,6 +155,7 @@ class Bucket(Blocking[aio.Bucket]):
         if_present: bool = False,
         if_context: Context | None = None,
     ) -> str:
+        """Store `value` under `key`, and return its context. With a `context`, replace only the values seen then."""
         command = commands.put_command(
             self._name,
             key,
@@ -188,6 +197,7 @@ class Bucket(Blocking[aio.Bucket]):
         return SortedSet(self._inner.sorted_set(key))
 
     def lock(self, name: Key, ttl: Seconds = 10, timeout: float | timedelta = 10) -> Lock:
+        """Return a lock on the key `name`, which expires after `ttl` seconds. The bucket must have `conflicts=none`."""
         return Lock(self._inner.lock(name, ttl, timeout))
 
     @overload
@@ -208,6 +218,7 @@ def connect(
     user: str | None = None,
     region: str | None = None,
 ) -> Client:
+    """Connect to a cluster through `seeds` ("host:port,host:port"), of which at least one must answer."""
     addresses, tls = without_scheme(seeds, ssl)
     login = credentials(user, password)
     calls = SyncCalls(commands.seed_addresses(addresses), login, commands.check_timeout(timeout_ms), tls, region)
