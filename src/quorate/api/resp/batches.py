@@ -362,6 +362,9 @@ class _Batch:
             raise Declined
         only_reads = not any("write" in one.flags for one in kinds)
         bodies = await programs.run_commands(call, keys, commands, self._watched, only_reads)
+        for one, arguments in zip(kinds, commands, strict=True):
+            if one.name in ("eval", "eval_ro"):  # The client may call it by its digest next.
+                call.connection.server.scripts.receive(arguments[1])
         for place, body in zip(places, bodies, strict=True):
             self._keep(call, place, body)
 

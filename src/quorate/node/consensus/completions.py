@@ -92,6 +92,12 @@ class CompletionRecords:
             return _REPLY_LOST
         return result
 
+    def has_room_for(self, size: int) -> bool:
+        return size <= SMALL_REPLY_BYTES or self._bytes + size <= REPLIES_BYTES_MAX
+
+    def can_store(self, result: PutResult) -> bool:
+        return self.has_room_for(len(_encode(result)))
+
     def note(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
         """Store the result of a write that has just been applied or refused."""
         results, number = self._advance(delivery), delivery.number
@@ -100,7 +106,7 @@ class CompletionRecords:
             if result.before is not None and not request.condition:
                 result = replace(result, before=_without_values(result.before))
             reply = _encode(result)
-            if len(reply) > SMALL_REPLY_BYTES and self._bytes + len(reply) > REPLIES_BYTES_MAX:
+            if not self.has_room_for(len(reply)):
                 reply = _TOO_LARGE
         results[number] = ForwardResult(number, delivery.attempt, reply)
         self._bytes += len(reply)

@@ -162,6 +162,11 @@ class RegisterValue:
             self._completions = CompletionRecords(self._senders)
         return self._completions.earlier(delivery)
 
+    def can_complete(self, result: PutResult) -> bool:
+        """False if `complete` would store only that the write was done, and not its reply."""
+        assert self._completions is not None
+        return self._completions.can_store(result)
+
     def complete(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
         """Store the reply to a forwarded write for which `earlier` has returned None."""
         assert self._completions is not None

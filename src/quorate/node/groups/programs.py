@@ -77,15 +77,16 @@ class GroupKeys:
         assert first is not None
         writes = [first, *[key.write for key in self._keys.values() if key.write is not first]]
         changed = [name for name, key in self._keys.items() if key.write.value.dot is not None]
-        is_kept = bool(changed or delivery.attempt)
-        size_max = PROGRAM_REPLY_BYTES_MAX if is_kept else ONE_ROUND_WRITES_BYTES_MAX
-        if reply is None or self.is_declined or self.unloaded or len(reply) > size_max:
+        result = PutResult(EMPTY_CONTEXT, 0, (reply,))
+        if changed or delivery.attempt:  # The reply may be the only copy of a popped element, so it must be kept.
+            fits = len(reply or b"") <= PROGRAM_REPLY_BYTES_MAX and first.value.can_complete(result)
+        else:
+            fits = len(reply or b"") <= ONE_ROUND_WRITES_BYTES_MAX
+        if reply is None or self.is_declined or self.unloaded or not fits:
             result = PutResult(EMPTY_CONTEXT, 0, (), False)
         elif changed and first.value.record is None:
             # An absent key needs a tombstone to keep the reply, which would abort a WATCH of it. So name another key.
             result = PutResult(EMPTY_CONTEXT, 0, changed[0], False)
-        else:
-            result = PutResult(EMPTY_CONTEXT, 0, (reply,))
         if not result.done:
             self.roll_back(0)
             writes = [first]
@@ -106,6 +107,8 @@ class GroupKeys:
     def put(self, request: PutRequest) -> GetResult | PutResult | Failure:
         key = self._open((request.bucket, request.key))
         self._values_bytes += len(request.value)
+        for change in request.changes:
+            self._values_bytes += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
         is_large = self._values_bytes > ONE_ROUND_WRITES_BYTES_MAX or is_long(request.changes)
         if key is None or is_large or adopts(request.changes):
             return self._decline()

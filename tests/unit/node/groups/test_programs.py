@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from hashlib import sha1
+
 import pytest
 from hiredis import ReplyError
 
@@ -143,3 +145,47 @@ def test_a_push_wakes_only_one_of_the_waiting_workers():
     assert [worker.has_reply() for worker in workers] == [True, False] and cluster.count(KeyChanged) == 1
     cluster.client(1).call("RPUSH", "b:new", "next")
     assert workers[1].has_reply()
+
+
+@pytest.mark.parametrize("fault", ["kill", "takeover", "ring"])
+def test_concurrent_pops_of_large_elements_lose_none(fault):
+    cluster, jobs = busy_cluster(), [b"%02d" % number + bytes(10_000) for number in range(40)]
+    cluster.client(1).call("RPUSH", "b:large", *jobs)
+    cluster.world.run(120)
+    workers = [cluster.client(2) for _ in jobs]
+    if fault == "ring":  # Node 2 learns of a new ring while its pops are on their way.
+        version = cluster.nodes[2].view.version
+        cluster.delay_ms[1] = 30
+    for worker in workers:
+        worker.send(["LPOP", "b:large"])
+    if fault == "kill":
+        cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
+        cluster.world.run(60)
+        cluster.kill(1)
+    elif fault == "takeover":
+        cluster.world.run(1)
+        cluster.nodes[2].groups.groups[GROUP].take_over()
+    else:
+        cluster.client(2).send(["KV.BUCKET", "other", "ttl=5"])
+        cluster.run_until(lambda: cluster.nodes[2].view.version > version)
+        cluster.delay_ms.clear()
+    replies = [worker.reply() for worker in workers]
+    assert [str(reply) for reply in replies if not isinstance(reply, bytes)] == []
+    assert sorted(replies) == jobs
+
+
+def test_a_program_that_writes_much_is_declined():
+    cluster = busy_cluster()
+    client = cluster.client(2)
+    assert client.call("HSET", "b:large", "field", bytes(400_000)) == 1
+    assert client.multi([("COPY", "b:large", f"b:copy{number}") for number in range(3)]) == [1] * 3
+    assert cluster.counter("transactions_declined") == 1
+
+
+def test_a_script_in_a_multi_is_cached_on_the_clients_node():
+    cluster, script = busy_cluster(), "return redis.call('INCR', KEYS[1])"
+    client = cluster.client(2)
+    client.call("EVAL", script, 1, "b:x")
+    client.call("SCRIPT", "FLUSH")  # Or node 2 restarts.
+    assert client.multi([("EVAL", script, 1, "b:x"), ("INCR", "b:x")]) == [2, 3]
+    assert client.call("EVALSHA", sha1(script.encode()).hexdigest(), 1, "b:x") == 4
