@@ -79,6 +79,7 @@ def test_transactions_stay_whole_under_faults_and_in_backups() -> None:
         pytest.skip(report.skipped[0])
     assert report.violations == [], report.folder
     assert report.cycles == 4
+    assert [report.faults[kind] for kind in ("wipe", "join", "leave")] == [1, 1, 1]
     assert report.operations["sums checked"] > 0 and report.operations["backups restored"] > 0
 
 

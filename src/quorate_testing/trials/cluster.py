@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -106,12 +107,12 @@ class RealNode:
     async def kill(self) -> None:
         """`kill -9`; returns when the process is gone."""
         self._signal(signal.SIGKILL)
-        await self._gone()
+        await self.wait_ended()
 
     async def terminate(self) -> int:
         """SIGTERM; returns the exit code."""
         self._signal(signal.SIGTERM)
-        return await self._gone()
+        return await self.wait_ended()
 
     def pause(self) -> None:
         """SIGSTOP: its connections stay, and nobody answers on them."""
@@ -133,14 +134,15 @@ class RealNode:
         """End it however it stands."""
         if self.running:
             self._signal(signal.SIGKILL)
-            await self._gone()
+            await self.wait_ended()
 
     def _signal(self, number: int) -> None:
         assert self._process is not None and self.running, f"{self.name} does not run"
         with suppress(ProcessLookupError):
             self._process.send_signal(number)
 
-    async def _gone(self) -> int:
+    async def wait_ended(self) -> int:
+        """Returns the exit code."""
         assert self._process is not None and self._reader is not None
         try:
             async with asyncio.timeout(WAIT_S):
@@ -196,18 +198,38 @@ class RealCluster:
         self.folder = folder
         self.record = folder / "record"
         self.record.mkdir(parents=True)
-        self.cluster = _found(addresses or _free_addresses())
+        self._addresses = addresses or _free_addresses()
+        self._node_command, self._launcher = node_command, launcher
+        self.cluster = _found(self._addresses)
         self.ring = self.cluster.ring
-        path = folder / "cluster.json"
-        write_cluster_file(path, self.cluster)
+        self._file = folder / "cluster.json"
+        write_cluster_file(self._file, self.cluster)
         self.nodes: dict[int, RealNode] = {}
         for member in self.ring.members:
-            data, clock = folder / member.name, folder / f"{member.name}.clock"
-            options = {"name": member.name, "data": data, "cluster": path, "record": self.record, "clock": clock}
-            flags = [text for name, value in options.items() for text in (f"--{name}", str(value))]
-            command = [*launcher(member.number), *node_command, *flags]
-            self.nodes[member.number] = RealNode(member, data, command, folder / f"{member.name}.log", clock)
+            self._add(member)
         self._preferences = PreferenceLists(self.ring)
+
+    def _add(self, member: Member, *more: str) -> RealNode:
+        data, clock = self.folder / member.name, self.folder / f"{member.name}.clock"
+        options = {"name": member.name, "data": data, "cluster": self._file, "record": self.record, "clock": clock}
+        flags = [text for name, value in options.items() for text in (f"--{name}", str(value))]
+        command = [*self._launcher(member.number), *self._node_command, *flags, *more]
+        self.nodes[member.number] = RealNode(member, data, command, self.folder / f"{member.name}.log", clock)
+        return self.nodes[member.number]
+
+    def add_candidate(self) -> RealNode:
+        """A sixth node, which waits for `quorate join` when it is started. `ring` and `replicas` do not know it."""
+        new, peers = _member(NODES + 1, self._addresses), ",".join(one.peer_address for one in self.ring.members)
+        listen = ("--client-listen", new.client_address, "--peer-listen", new.peer_address)
+        return self._add(new, "--join", peers, "--host", new.host, *listen)
+
+    async def wipe(self, node: RealNode) -> None:
+        """Kill `node`, and leave it an empty directory and the cluster file of another member."""
+        await node.kill()
+        shutil.rmtree(node.data)
+        node.data.mkdir()
+        other = next(one for one in self.nodes.values() if one is not node)
+        shutil.copy(other.data / self._file.name, self._file)
 
     @property
     def password(self) -> str:
@@ -218,7 +240,7 @@ class RealCluster:
         return {number: node.name for number, node in self.nodes.items()}
 
     def addresses(self) -> list[str]:
-        return [member.client_address for member in self.ring.members]
+        return [node.member.client_address for node in self.nodes.values()]
 
     def locate(self, bucket: bytes, key: bytes) -> bytes:
         """The storage key of a key."""
@@ -254,12 +276,14 @@ class RealCluster:
         await asyncio.gather(*(node.close() for node in self.nodes.values()), return_exceptions=True)
 
 
+def _member(number: int, addresses: Callable[[int], tuple[str, int]]) -> Member:
+    host, port = addresses(number)
+    client, http, peer = (f"{host}:{port + offset + number}" for offset in (0, 100, 200))
+    return Member(number, new_id(), f"n{number}", f"machine{number}", "", 1, peer, client, http)
+
+
 def _found(addresses: Callable[[int], tuple[str, int]]) -> ClusterFile:
-    members = []
-    for number in range(1, NODES + 1):
-        host, port = addresses(number)
-        client, http, peer = (f"{host}:{port + offset + number}" for offset in (0, 100, 200))
-        members.append(Member(number, new_id(), f"n{number}", f"machine{number}", "", 1, peer, client, http))
+    members = [_member(number, addresses) for number in range(1, NODES + 1)]
     return found_cluster(
         new_id(), members, NodeConfiguration(partitions=PARTITIONS, engine="rocksdb", password=new_id())
     )

@@ -44,6 +44,11 @@ async def settle(cluster: RealCluster) -> None:
         await repair(node, cluster.password)
 
 
+async def wait_filled(cluster: RealCluster, node: RealNode) -> None:
+    """Wait until the other replicas have filled the empty store of `node`."""
+    await _until(lambda: _unfilled(cluster, node), REPAIR_LIMIT_S, "partitions are not filled")
+
+
 async def repair(node: RealNode, password: str) -> int:
     """One pass of anti-entropy by `node`; gives how many records moved. Raises `TrialError` if it is not complete.
 
@@ -94,6 +99,10 @@ async def _hints(cluster: RealCluster) -> str:
         write_replicas = (await report(cluster, node))["hints"]["homes"]
         kept += [f"{node.name} keeps {count['hints']} for {home}" for home, count in write_replicas.items()]
     return ", ".join(kept)
+
+
+async def _unfilled(cluster: RealCluster, node: RealNode) -> int:
+    return int((await report(cluster, node))["partitions_being_filled"])
 
 
 async def _until(lacking: Callable[[], Any], limit_s: float, what: str) -> None:

@@ -20,6 +20,9 @@ from quorate.server.process import run_node
 from quorate_testing.trials.clocks import OffsetClock
 from quorate_testing.trials.recording import RecordingEngine
 
+JOINING = ("join", "host", "client_listen", "peer_listen")
+"""The further settings of a node that is not in the cluster file."""
+
 
 def main(beneath: Callable[[Engine, str], Engine] = lambda engine, name: engine) -> int:
     """Run the node that the command line names. `beneath` may put something between the engine and what watches it:
@@ -27,13 +30,14 @@ def main(beneath: Callable[[Engine, str], Engine] = lambda engine, name: engine)
     parser = argparse.ArgumentParser(description="One node of a trial; trials start it.")
     for option in ("name", "data", "cluster", "record", "clock"):
         parser.add_argument(f"--{option}", required=True)
+    for option in JOINING:
+        parser.add_argument(f"--{option.replace('_', '-')}")
     options = parser.parse_args()
     die_with_parent()
     clock = OffsetClock(Path(options.clock))
     clock.listen()
-    configuration = load_configuration(
-        None, {"name": options.name, "data": options.data, "cluster": options.cluster, "insecure": False}
-    )
+    settings = {name: getattr(options, name) for name in ("name", "data", "cluster", *JOINING)}
+    configuration = load_configuration(None, {**settings, "insecure": False})
 
     def watch(engine: Engine) -> Engine:
         return RecordingEngine(beneath(engine, options.name), Path(options.record), options.name)

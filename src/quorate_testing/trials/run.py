@@ -100,7 +100,7 @@ def ground_for(trial: str, folder: Path) -> Iterator[Ground]:
     with ExitStack() as stack:
         network = stack.enter_context(namespaces(NODES)) if trial == "network" else None
         if trial == TRANSACTIONS:
-            network = stack.enter_context(namespaces(NODES, delays=False))
+            network = stack.enter_context(namespaces(NODES + 1, delays=False))  # One more node joins.
         disk = stack.enter_context(small_disk(folder / f"n{NODES}")) if trial == "disk-full" else None
         yield Ground(network, disk)
 
@@ -186,9 +186,9 @@ async def _transactions(ground: Ground, folder: Path, options: Options, report: 
 
     trial = TransactionTrial(folder, new_cluster, options.seed, options.clients)
     try:
-        await trial.run(network, options.cycles, lambda what: say(what, sum(trial.faults.values())))
+        await trial.run(network, options.cycles, lambda what: say(what, trial.cycles))
     finally:
-        report.cycles = sum(trial.faults.values())
+        report.cycles = trial.cycles
         report.operations = dict(sorted(trial.table.counts.items()))
         report.faults = dict(sorted(trial.faults.items()))
         report.violations += trial.table.violations

@@ -1,5 +1,8 @@
 """The trial of transactions: the simulator's clients and checks, on real processes that are killed, paused and cut off.
 
+After each of the first three quarters of the faults comes one change: a disk is wiped, a sixth node joins, and a node
+leaves. The faults go on during the join and the leave.
+
 `quorate backup` runs during the faults. In the end each backup is restored and checked like the cluster itself: the
 first as a whole into a new cluster, and the others bucket by bucket under new names.
 """
@@ -11,6 +14,7 @@ import json
 import os
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -20,19 +24,23 @@ from quorate.base.errors import Unavailable
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
 from quorate_testing.sim.transactions.games import all_games
-from quorate_testing.trials.cluster import NODES, WAIT_S, RealCluster, TrialError
+from quorate_testing.trials.cluster import NODES, WAIT_S, RealCluster, RealNode, TrialError
 from quorate_testing.trials.dialogues import converse
+from quorate_testing.trials.healing import wait_filled
 from quorate_testing.trials.link import ask
 from quorate_testing.trials.namespaces import Namespaces
 from quorate_testing.trials.workload import now_us
 
 BACKUPS: Final = 4
+CHANGES: Final = ("wipe", "join", "leave")
+FAULTS_IN_CHANGE_MAX: Final = 10
+"""Then the faults wait for the change, which need not end while nodes keep failing."""
 THINK_MEAN_S: Final = 0.04
 RETRY_S: Final = 0.5
 
 
 class TransactionTrial:
-    """`table` has the outcomes and violations, and `faults` counts the faults by kind."""
+    """`table` has the outcomes and violations, and `faults` counts the faults and changes by kind."""
 
     def __init__(self, folder: Path, new_cluster: Callable[[Path], RealCluster], seed: int, clients: int) -> None:
         self._folder = folder
@@ -47,7 +55,12 @@ class TransactionTrial:
         self._issuing = True
         self._backups: list[tuple[Path, int]] = []
         """Each with the time at which it was begun."""
-        self.faults: dict[str, int] = {}
+        self._leaving: RealNode | None = None
+        self.faults = Counter[str]()
+
+    @property
+    def cycles(self) -> int:
+        return sum(count for kind, count in self.faults.items() if kind not in CHANGES)
 
     async def run(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
         """Raises `TrialError` if it cannot reach a verdict."""
@@ -64,8 +77,8 @@ class TransactionTrial:
     async def _open(self) -> None:
         cluster = self._cluster
         await cluster.start_all()
-        for bucket in BUCKETS:
-            await ask(cluster.addresses()[0], cluster.password, "KV.BUCKET", bucket, "conflicts=none")
+        for bucket, more in zip(BUCKETS, ([], ["placement=together"]), strict=True):
+            await ask(cluster.addresses()[0], cluster.password, "KV.BUCKET", bucket, "conflicts=none", *more)
         for game in self._games:
             if not await converse(cluster.addresses()[0], cluster.password, game.opening()):
                 raise TrialError(f"a healthy cluster does not write {game.keys}")
@@ -73,20 +86,32 @@ class TransactionTrial:
     async def _under_faults(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
         clients = [asyncio.create_task(self._client(rng)) for rng in self._clients]
         backups: list[asyncio.Task[None]] = []
+        changes: list[asyncio.Task[None]] = []
         try:
             for cycle in range(cycles):
+                due = [kind for quarter, kind in enumerate(CHANGES, 1) if cycle == quarter * cycles // 4]
+                if cycle % FAULTS_IN_CHANGE_MAX == 0:
+                    await asyncio.gather(*changes)
+                for kind in due:
+                    await asyncio.gather(*changes)
+                    await self._cluster.start_all()
+                    if kind == "wipe":
+                        await self._wipe()
+                    else:
+                        changes.append(asyncio.create_task(self._join() if kind == "join" else self._leave()))
                 if cycle * BACKUPS // cycles >= len(backups) and all(backup.done() for backup in backups):
                     backups.append(asyncio.create_task(self._back_up(self._folder / f"backup{len(backups)}")))
                 await self._fault(network)
                 say("under faults")
+            await asyncio.gather(*changes)
             await self._cluster.start_all()
             await asyncio.gather(*backups)
             self._issuing = False
             await asyncio.gather(*clients)
         finally:
-            for task in (*clients, *backups):
+            for task in (*clients, *backups, *changes):
                 task.cancel()
-            await asyncio.gather(*clients, *backups, return_exceptions=True)
+            await asyncio.gather(*clients, *backups, *changes, return_exceptions=True)
 
     async def _client(self, rng: SeededRng) -> None:
         cluster = self._cluster
@@ -97,8 +122,9 @@ class TransactionTrial:
 
     async def _fault(self, network: Namespaces) -> None:
         """One fault. It may come while a node is still starting after the last."""
-        rng, nodes = self._rng, list(self._cluster.nodes.values())
+        rng = self._rng
         await asyncio.sleep(rng.uniform(0.05, 0.5))
+        nodes = [node for node in self._cluster.nodes.values() if node is not self._leaving]  # That one ends by itself.
         starting = [node for node in nodes if not node.ready]
         for node in starting[1:]:
             await node.wait_ready()
@@ -119,7 +145,41 @@ class TransactionTrial:
             await network.split([node.number for node in victims])
             await asyncio.sleep(lasts_s)
             await network.heal()
-        self.faults[kind] = self.faults.get(kind, 0) + 1
+        self.faults[kind] += 1
+
+    async def _wipe(self) -> None:
+        cluster = self._cluster
+        node = self._rng.choice(list(cluster.nodes.values()))
+        await cluster.wipe(node)
+        await cluster.start_all()
+        await wait_filled(cluster, node)
+        self.faults["wipe"] += 1
+
+    async def _join(self) -> None:
+        node = self._cluster.add_candidate()
+        await node.start()
+        await self._change("join", node, lambda: node.ready)
+        self.faults["join"] += 1
+
+    async def _leave(self) -> None:
+        node = self._leaving = self._cluster.nodes[1 + self._rng.below(NODES)]
+        await self._change("leave", node, lambda: not node.running)
+        if code := await node.wait_ended():
+            raise TrialError(f"{node.name} has left with exit code {code}:\n{node.log_end()}")
+        del self._cluster.nodes[node.number]
+        self.faults["leave"] += 1
+
+    async def _change(self, command: str, node: RealNode, took_effect: Callable[[], bool]) -> None:
+        """Repeat a command until it succeeds or `took_effect`: a fault may have cost it only its reply."""
+        deadline = time.monotonic() + WAIT_S
+        while True:
+            code, _, errors = await self._quorate(command, node.name, "--yes")
+            if not code or took_effect():
+                return
+            self.table.count(f"{command}s refused")
+            if time.monotonic() > deadline:
+                raise TrialError(f"{node.name} cannot {command}: {errors}")
+            await asyncio.sleep(RETRY_S)
 
     async def _back_up(self, folder: Path) -> None:
         """Try until a backup reports that it has every acknowledged write."""
@@ -178,14 +238,7 @@ class TransactionTrial:
         """(exit code, output, errors) of a command."""
         cluster = self._cluster
         process = await asyncio.create_subprocess_exec(
-            *(
-                sys.executable,
-                "-m",
-                "quorate.cli.main",
-                *arguments,
-                "--node",
-                cluster.addresses()[self._rng.below(NODES)],
-            ),
+            *(sys.executable, "-m", "quorate.cli.main", *arguments, "--node", self._rng.choice(cluster.addresses())),
             env={**os.environ, "QUORATE_PASSWORD": cluster.password},
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
