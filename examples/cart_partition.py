@@ -4,6 +4,7 @@ Start a cluster with `make run`, and then:  python examples/cart_partition.py
 
 The cart is a hash with one field for each article, so Quorate merges the changes. The program disconnects n3 from the
 other nodes, changes the cart on both sides, and connects n3 again. It uses only the HTTP API.
+QUORATE_NODE names another cluster.
 """
 
 from __future__ import annotations
@@ -55,6 +56,8 @@ def wait_until(what: str, condition: Callable[[], bool]) -> None:
 def main(address: str) -> None:
     if [node["state"] for node in call(address, "GET", "/v1/local")["nodes"]] != ["running"] * 3:
         sys.exit("This example needs the three running nodes of `make run`.")
+    if call(address, "GET", "/v1/buckets/carts")["conflicts"] == "none":
+        sys.exit("The bucket carts is not always writable. Start a new cluster without --as-redis.")
     members = members_seen_by(address)
     n1, n3 = members["n1"]["http_address"], members["n3"]["http_address"]
 

@@ -17,12 +17,14 @@ if TYPE_CHECKING:
     from quorate.base.errors import (
         CallerError,
         ConditionNotMet,
+        Forbidden,
         LockNotHeld,
         OutcomeUnknown,
         Overloaded,
         QuorateError,
         SiblingsError,
         Unavailable,
+        WrongType,
     )
     from quorate.client.synchronous import Bucket, Client, Transaction, connect
     from quorate.client.values import Codec, Got, Sibling
@@ -35,6 +37,7 @@ __all__ = [
     "Client",
     "Codec",
     "ConditionNotMet",
+    "Forbidden",
     "Got",
     "LockNotHeld",
     "OutcomeUnknown",
@@ -44,6 +47,7 @@ __all__ = [
     "SiblingsError",
     "Transaction",
     "Unavailable",
+    "WrongType",
     "aio",
     "connect",
 ]
@@ -54,12 +58,14 @@ _EXPORTS = {
     "quorate.base.errors": (
         "CallerError",
         "ConditionNotMet",
+        "Forbidden",
         "LockNotHeld",
         "OutcomeUnknown",
         "Overloaded",
         "QuorateError",
         "SiblingsError",
         "Unavailable",
+        "WrongType",
     ),
 }
 _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}

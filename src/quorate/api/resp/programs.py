@@ -33,6 +33,8 @@ from quorate.node.transactions.protocol import LeaderKeys
 from quorate.node.users.users import EVERYTHING, Account, User
 
 _ARGUMENTS_MAX: Final = 1_024
+_RESOLVE_MS: Final = 2 * limits.REQUEST_TIMEOUT_DEFAULT_MS
+"""How long after its start a single command asks for an unknown outcome."""
 _POPS: Final = re.compile(rb"pop|lmove|getdel|xreadgroup", re.IGNORECASE)
 
 
@@ -99,8 +101,10 @@ def at_leader(command: Command) -> Command:
     assert run is not None and command.on_one_key
 
     async def run_there(call: Call, arguments: list[bytes]) -> bytes:
+        call.resolve_ms = _RESOLVE_MS
         with suppress(Declined):
             return await run_command(call, [call.key(arguments[1])], arguments)
+        call.resolve_ms = 0
         return await run(call, arguments)
 
     return command.handled_by(handler_of(run_there))

@@ -19,7 +19,7 @@ from quorate.node.requests import PutRequest
 _PATCHES_MAX: Final = 32
 """The most APPENDs and SETRANGEs in one operation. Each copies the whole string, and blocks the event loop."""
 _BUSY: Final = "too many writes of this key are waiting for each other"
-_TOO_LATE: Final = "other writes of this key took up all the time"
+_TOO_LATE: Final = "the request has waited too long behind others of its key, whose replicas are busy or do not answer"
 _SLOW: Final = "the write was begun, and was not acknowledged in time, so it may or may not last"
 
 

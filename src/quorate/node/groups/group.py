@@ -7,6 +7,7 @@ again if that was lost. So a change of leader or ring causes no error.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Final
 
@@ -23,6 +24,8 @@ from quorate.node.groups.tail import Fate, Tail
 from quorate.node.path import WITH_CONFLICTS
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.lock_table import LockTable
+
+log: Final = logging.getLogger(__name__)
 
 PREPARE_MS: Final = 100.0
 """How often a takeover asks the voters that have not answered."""
@@ -76,6 +79,8 @@ class Group:
         leader.answers_early &= not is_moving  # A write must then reach the new replicas before its reply.
         self.leader, self.term_ms = leader, node.ports.clock.monotonic_ms()
         node.ports.count("group_takeovers")
+        if term.round > 1:  # Each new ring version begins a first round, which is no news.
+            log.info("taking the lead of the replicas %s", ", ".join(node.peers.names(list(self.tail.voters))))
         self._prepare(leader)
         return True
 
