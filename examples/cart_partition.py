@@ -56,7 +56,7 @@ def wait_until(what: str, condition: Callable[[], bool]) -> None:
 def main(address: str) -> None:
     if [node["state"] for node in call(address, "GET", "/v1/local")["nodes"]] != ["running"] * 3:
         sys.exit("This example needs the three running nodes of `make run`.")
-    if call(address, "GET", "/v1/buckets/carts")["conflicts"] == "none":
+    if call(address, "GET", "/v1/buckets/carts")["properties"]["conflicts"] == "none":
         sys.exit("The bucket carts is not always writable. Start a new cluster without --as-redis.")
     members = members_seen_by(address)
     n1, n3 = members["n1"]["http_address"], members["n3"]["http_address"]
