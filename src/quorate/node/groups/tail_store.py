@@ -75,6 +75,8 @@ class TailStore:
         self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
         """Called with each record that is applied, if the cluster has several regions."""
         self.on_forgot: Callable[[], None] = lambda: None
+        self._failure = ""
+        """Why the last attempt to apply entries has failed, or empty."""
         self._load()
 
     def _load(self) -> None:
@@ -188,10 +190,13 @@ class TailStore:
         self._save(tail)
 
     def apply(self, tail: Tail, last: int, left_out: frozenset[bytes] = frozenset()) -> None:
-        """Store each key's latest record among the entries up to `last`, except in the buckets `left_out`."""
+        """Store each key's latest record among the entries up to `last`, except in the buckets `left_out`.
+
+        If the disk fails, the entries do not count as applied, or the leader could drop a write that few have stored.
+        """
         if last <= tail.applied:
             return
-        view = self._view
+        view, failure = self._view, ""
         for key, body in tail.records(tail.applied, last).items():
             try:
                 if (view.has_bucket_epochs and view.discards(key)) or (
@@ -203,14 +208,22 @@ class TailStore:
                     self._registers.apply(key, body)
                 else:  # The bucket was converted while this write was in flight.
                     self._records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
-            except (StorageError, PeerError) as error:
+            except StorageError as error:
+                failure = str(error)
+            except PeerError as error:
                 log.error("cannot store a decided write; another replica restores it (key %r): %s", key, error)
                 self.on_gap(tail)
             if view.region_of:
                 self.on_applied(tail, key, body)
         tail.stable = max(tail.stable, last)
-        tail.set_applied(last)
-        self._save(tail)
+        if failure:
+            if failure != self._failure:
+                log.error("cannot store decided writes, which stay in the log of their replica group: %s", failure)
+            self.on_gap(tail)
+        else:
+            tail.set_applied(last)
+            self._save(tail)
+        self._failure = failure
 
     def sync(self, tail: Tail, then: Callable[[], None]) -> None:
         """Sync the disk, note how much of `tail` it now has, and call `then`, unless the disk fails."""
@@ -277,6 +290,7 @@ class TailStore:
             for tail, end in list(reader.ends.items()):
                 if tail.stable >= min(end, tail.last.step):
                     self.apply(tail, tail.stable)
+                if tail.applied >= min(end, tail.last.step):
                     del reader.ends[tail]
             if reader.ends and now_ms < reader.ends_ms:
                 waiting.append(reader)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from hiredis import ReplyError
 
+from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.options import NodeOptions
@@ -228,6 +229,22 @@ def test_a_restore_through_a_node_that_is_no_voter_reaches_every_leader(missed):
     if missed:
         cluster.kill(voters[0])
     assert cluster.client(voters[missed]).call("INCR", "b:n") == 101
+
+
+@pytest.mark.sources
+def test_a_voter_that_cannot_store_an_entry_does_not_count_as_having_applied_it(monkeypatch):
+    def fail(key, body):
+        raise StorageError("input/output error")
+
+    cluster = GroupCluster()
+    cluster.kill(3)
+    monkeypatch.setattr(cluster.nodes[1].storage.registers, "apply", fail)
+    assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
+    cluster.world.run(1_000)
+    cluster.kill(2)
+    monkeypatch.undo()
+    cluster.come_back(3)
+    assert cluster.client(3).call("GET", "b:new") == b"1"
 
 
 def test_a_voter_that_lacks_its_tail_counts_in_no_read():
