@@ -90,8 +90,9 @@ class TablePorts:
         return await self._perform_at(self._any_node(rng), rng, what, operation)
 
     async def agreed(self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]) -> T | None:
-        """The result of an operation at every node. None: one has failed, or they differ."""
-        results = [await self._perform_at(number, rng, what, operation) for number in self._ready_nodes()]
+        """The result of an operation at every member. None: one has failed, or they differ."""
+        members = [number for number in self._ready_nodes() if number in self._cluster.awaited()] or [0]
+        results = [await self._perform_at(number, rng, what, operation) for number in members]
         return results[0] if all(result == results[0] for result in results) else None
 
     async def _perform_at(
