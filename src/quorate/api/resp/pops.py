@@ -257,7 +257,7 @@ async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, c
 
 async def run_take(call: Call, take: queues.Take) -> Returnable | None:
     """Run a pop or move that does not block."""
-    keys = take.keys if take.target is None else [*take.keys, take.target]
+    keys = take.all_keys
 
     async def there(call: Call) -> Returnable | None:
         ran = await programs.run_take(call, take)

@@ -91,8 +91,7 @@ async def run_commands(
 
 
 async def run_take(call: Call, take: Take) -> Ran:
-    keys = take.keys if take.target is None else [*take.keys, take.target]
-    return await _send(call, keys, False, Program(take))
+    return await _send(call, take.all_keys, False, Program(take))
 
 
 def at_leader(command: Command) -> Command:

@@ -148,6 +148,10 @@ class Take(NamedTuple):
     skips_other_types: bool = False
     """True once a client is blocked: a key of another type is then no error."""
 
+    @property
+    def all_keys(self) -> list[Key]:
+        return self.keys if self.target is None else [*self.keys, self.target]
+
     async def run(self, session: Session, will_undo: bool = True) -> Popped | Moved | None:
         for at, key in enumerate(self.keys):
             if at and not at % FAN_OUT_REQUESTS_MAX:
