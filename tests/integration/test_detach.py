@@ -73,9 +73,10 @@ def test_copies_run_beside_their_originals_as_another_cluster(
             ids.append(json.loads(done.stdout)["cluster_id"])
     assert len(set(ids)) == 1 and ids[0] != cluster.plan.cluster.cluster_id
     staging.start()
-    eventually("the copies serve", lambda: "from production" in staging.cli("get", "b", "k", "--r", "3"))
-    assert staging.cli("put", "b", "k2", "from staging", "--w", "3")
-    assert staging.cli("bucket", "set", "c", "ttl=60"), "they decide together"
+    # Each copy begins to serve, and later to vote, at a time of its own. Only a write with w=3 needs all of them.
+    eventually("all copies serve", lambda: bool(staging.cli("put", "b", "k2", "from staging", "--w", "3")))
+    assert "from production" in staging.cli("get", "b", "k", "--r", "3")
+    eventually("they decide together", lambda: bool(staging.cli("bucket", "set", "c", "ttl=60")))
     assert cluster.cli("get", "b", "k2", "--r", "3").returncode == 4, "not found in production"
     assert cluster.cli("put", "b", "k3", "v", "--w", "3").returncode == 0
     members = json.loads(cluster.cli("status", "--json").stdout)["members"]
