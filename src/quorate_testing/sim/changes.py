@@ -253,6 +253,8 @@ class Changes:
             for number in leaving if reply.kind != "unknown" else ():
                 if number != self._lost:
                     copies.leaving.pop(number, None)
+            if change.stopped and f"`quorate force --lost {change.node}`" in reply.message:
+                self._force(fault, change)
 
         self._faults.scene.note(
             fault,
@@ -333,6 +335,18 @@ class Changes:
                 "leave" if leave else "replace", names[victim], by=by, stopped=True, remedy=remedy
             )
             self._begin(fault, change, "stopped", victim)
+
+    def _force(self, fault: Occurrence, change: MembershipChange) -> None:
+        """Follow a refusal's advice. After a blackout, too few members may be able to vote without the lost one."""
+        number, node = self._anybody(fault)
+        if node is None or not self._lost:
+            return
+
+        def replied(reply: Admin | Failure) -> None:
+            self._count("stopped", "forced" if isinstance(reply, Admin) else "force refused")
+
+        self._faults.scene.note(fault, "membership", f"force --lost {change.node} at n{number}")
+        node.force([change.node], replied, remedy=change.remedy)
 
     def _move(self, fault: Occurrence) -> None:
         """Restart a member at other addresses."""
