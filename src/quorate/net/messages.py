@@ -58,7 +58,7 @@ class PeerMessage(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Any message between nodes. A subclass declares its replies, its size and its checks on arrival."""
 
     replies: ClassVar[tuple[type, ...]] = ()
-    """The message types that may answer this one, if it is sent with `dynamo.gossip.gather`."""
+    """The message types that may answer this one, if it is sent with `dynamo.gossip.answers`."""
     is_light: ClassVar[bool] = False
     """True if the message, apart from its `body` field, always fits in `LIGHT_BYTES`. `weigh` is then skipped."""
     checks_key: ClassVar[bool] = False

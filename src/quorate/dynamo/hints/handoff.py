@@ -16,7 +16,7 @@ from collections.abc import Callable
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import BYTES_PER_MS_MIN, HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX, REQUEST_TIMEOUT_MAX_MS
-from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.hints.hint import Hint, record_of, split_hint_key, unpack_hint
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import Write

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from quorate.base.keyspace import split_storage_key
 from quorate.base.steps import Wait
-from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.gossip.answers import Answers, ask
 from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, FLAG_REPLACES_ALL, Read, ReadReply
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.net.dispatch import Handler

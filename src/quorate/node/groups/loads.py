@@ -15,8 +15,7 @@ from functools import partial
 from typing import Final
 
 from quorate.base.errors import PeerError, StorageError
-from quorate.dynamo.gossip.answers import answers_until
-from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.quorum.replica import is_current
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together

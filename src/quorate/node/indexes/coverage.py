@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.gossip.answers import Answers
 from quorate.node.context import NodeContext
 from quorate.node.indexes.builds import Build
 from quorate.node.listing.scanner import Scanner

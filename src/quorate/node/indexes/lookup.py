@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
-from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
 from quorate.node.component import Component

@@ -6,8 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.dynamo.gossip.answers import answers_until
-from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.ring.buckets import majority
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import Record
 from quorate.node.crdt.changes import EXCHANGE

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
-from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.gossip.answers import Answers, ask
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import Placement

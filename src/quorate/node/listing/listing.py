@@ -46,7 +46,7 @@ from quorate.base.limits import (
     SLOTS,
 )
 from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
-from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.quorum.get_operation import NO_ROOM
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record

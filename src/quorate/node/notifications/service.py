@@ -17,8 +17,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
-from quorate.dynamo.gossip.answers import serve
-from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.gossip.answers import Answers, ask, serve
 from quorate.net.waits import run
 from quorate.node.context import NodeContext
 from quorate.node.indexes.declarations import feed_in

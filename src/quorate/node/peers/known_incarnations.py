@@ -31,7 +31,7 @@ from msgspec.structs import replace
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.gather import ask
+from quorate.dynamo.gossip.answers import ask
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.node.component import Component

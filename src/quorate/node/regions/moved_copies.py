@@ -18,8 +18,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
-from quorate.dynamo.gossip.answers import answers_until
-from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement

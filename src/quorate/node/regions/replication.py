@@ -18,8 +18,7 @@ from quorate.base.errors import Overloaded, PeerError, StorageError
 from quorate.base.limits import BYTES_PER_MS_MIN, CROSS_REGION_BYTES_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.answers import answers_until
-from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import FLAG_MAJORITY, Conflict, Write, WriteReply
 from quorate.dynamo.ring.buckets import majority

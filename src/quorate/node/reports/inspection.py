@@ -11,8 +11,7 @@ from quorate import __version__
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.dynamo.gossip.answers import answers, serve
-from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.gossip.answers import Answers, GatherOperation, answers, serve
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.versions.actor import epoch_of, member_of

@@ -35,8 +35,7 @@ from quorate.base.limits import (
     IN_FLIGHT_REQUESTS_MAX,
 )
 from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.gossip.answers import Answers, answers
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.fair_share import FairShare

@@ -13,7 +13,7 @@ from typing import Final
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import storage_key
 from quorate.base.ports import Pin
-from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait
 from quorate.node.context import NodeContext

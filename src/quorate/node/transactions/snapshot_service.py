@@ -16,7 +16,7 @@ from typing import Final
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_epoch_of, storage_key
 from quorate.base.limits import BACKUP_DRAIN_MS_MAX
-from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.gossip.answers import Answers
 from quorate.net.messages import Status
 from quorate.net.waits import Wait
 from quorate.node.consensus.registers import is_majority

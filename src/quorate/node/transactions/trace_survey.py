@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from quorate.base.keyspace import storage_key
 from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.gather import ask
+from quorate.dynamo.gossip.answers import ask
 from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
