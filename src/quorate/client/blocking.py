@@ -13,7 +13,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import partial, wraps
 from types import GenericAlias
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, get_args, get_origin, get_type_hints
+from typing import Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from quorate.base.errors import OutcomeUnknown
 
@@ -41,26 +41,28 @@ class Blocking(Generic[Inner]):
         self._inner = inner
 
 
-def blocking(
-    method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[Blocking[Inner], P], T]:
+# Jedi finds a method's parameters only by following `call`. It does so if these types are quoted, and if `*arguments`
+# has no annotation.
+Wrapped: TypeAlias = "Callable[Concatenate[Inner, P], T]"
+Method: TypeAlias = "Callable[Concatenate[Blocking[Inner], P], T]"
+
+
+def blocking(method: Wrapped[Inner, P, Coroutine[Any, Any, T]]) -> Method[Inner, P, T]:
     """Return the synchronous form of `method`, with the same parameters and docstring."""
 
     @wraps(method)
-    def call(self: Blocking[Inner], /, *arguments: P.args, **options: P.kwargs) -> T:
+    def call(self, /, *arguments, **options):  # type: ignore[no-untyped-def]
         return finish(method(self._inner, *arguments, **options))
 
     _detach(call)
     return call
 
 
-def iterating(
-    method: Callable[Concatenate[Inner, P], AsyncIterator[T]],
-) -> Callable[Concatenate[Blocking[Inner], P], Iterator[T]]:
+def iterating(method: Wrapped[Inner, P, AsyncIterator[T]]) -> Method[Inner, P, Iterator[T]]:
     """Like `blocking`, for a method that returns an asynchronous iterator."""
 
     @wraps(method)
-    def call(self: Blocking[Inner], /, *arguments: P.args, **options: P.kwargs) -> Iterator[T]:
+    def call(self, /, *arguments, **options):  # type: ignore[no-untyped-def]
         return _iterate(method(self._inner, *arguments, **options))
 
     _detach(call)
@@ -77,12 +79,12 @@ def _detach(call: Any) -> None:
     del call.__wrapped__
 
 
-def _iterate(items: Any) -> Iterator[Any]:
+def _iterate(items: AsyncIterator[T]) -> Iterator[T]:
     # An event loop on this thread would adopt the generator at its first step, and close it when the loop ends.
     hooks = sys.get_asyncgen_hooks()
     sys.set_asyncgen_hooks(None, None)
     try:
-        step = anext(items)
+        step: Any = anext(items)
     finally:
         sys.set_asyncgen_hooks(*hooks)
     while True:
