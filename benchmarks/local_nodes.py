@@ -17,7 +17,7 @@ from typing import Any
 
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
-from quorate.cli.inspection.hints import hints_document
+from quorate.cli.inspection.status import hints_document
 from quorate.cli.nodes.local_cluster import plan_cluster
 
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]

@@ -32,7 +32,7 @@ from local_nodes import QUORATE, Load, free_base_port
 
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
-from quorate.cli.inspection.hints import hints_document
+from quorate.cli.inspection.status import hints_document
 from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.net.address import split_address
 

@@ -85,7 +85,7 @@ def test_a_client_cannot_displace_a_count_during_a_merge(
         link.command("INCRBY", "ids:next", 5_000)
         run(cluster, "backup", tmp_path / "backups")
         link.command("KV.BUCKET", "copy", "conflicts=none")
-        load = restore._load
+        load = restore._Restore._load
 
         def write_and_load(*arguments: Any) -> Any:
             link.command("SET", "shop:a", "always writable")
@@ -93,7 +93,7 @@ def test_a_client_cannot_displace_a_count_during_a_merge(
                 link.command("INCR", "copy:next", write=True)
             return load(*arguments)
 
-        monkeypatch.setattr(restore, "_load", write_and_load)
+        monkeypatch.setattr(restore._Restore, "_load", write_and_load)
         arguments = [str(tmp_path / "backups"), "--merge", "--bucket", "ids", "--as", "copy"]
         done = CliRunner().invoke(restore.restore_command, [*arguments, "--node", cluster.address()])
         assert done.exit_code == 0, done.output

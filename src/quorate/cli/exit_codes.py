@@ -36,17 +36,7 @@ class NotFound(QuorateError):
     """The key, bucket or backup that the command names does not exist."""
 
 
-class Ended(QuorateError):
-    """Ends a command with this code and no further message."""
-
-    def __init__(self, code: int) -> None:
-        super().__init__(f"exit {code}")
-        self.code = code
-
-
 def exit_code(error: QuorateError) -> int:
-    if isinstance(error, Ended):
-        return error.code
     for kind, code in (
         (SiblingsError, SIBLINGS),
         (NotFound, NOT_FOUND),

@@ -21,7 +21,7 @@ from quorate._compiled import BUILD
 from quorate._process import turn_stdout_to_nowhere
 from quorate.base.errors import QuorateError
 from quorate.base.plain_text import printable
-from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, Ended, exit_code
+from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, exit_code
 from quorate.net.address import without_passwords
 
 GROUPS: dict[str, dict[str, tuple[str, str]]] = {
@@ -48,7 +48,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "ring": ("inspection.members", "Show each node's share of the ring."),
         "where": ("inspection.status", "Show the replicas of a key, and what each has stored."),
         "top": ("inspection.top", "Show hot keys, large keys and slow commands."),
-        "hints": ("inspection.hints", "Show the writes that are stored for unreachable nodes."),
+        "hints": ("inspection.status", "Show the writes that are stored for unreachable nodes."),
         "staleness": ("inspection.staleness", "Estimate how soon reads see writes, for every r and w."),
     },
     "Change the members": {
@@ -65,8 +65,8 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Back up and repair": {
         "backup": ("recovery.backup", "Back up the running cluster, and list and verify backups."),
         "restore": ("recovery.restore", "Load a backup into a cluster."),
-        "repair": ("recovery.repair", "Verify and compare all replicas, and repair differences."),
-        "compact": ("recovery.compact", "Give back the disk space of deleted and replaced values."),
+        "repair": ("recovery.maintenance", "Verify and compare all replicas, and repair differences."),
+        "compact": ("recovery.maintenance", "Give back the disk space of deleted and replaced values."),
         "detach": ("recovery.detach", "Turn copies of all nodes into a separate cluster."),
     },
     "Control access": {
@@ -144,9 +144,9 @@ def cli() -> None:
     """
 
 
-def main(arguments: list[str] | None = None) -> NoReturn:
+def main() -> NoReturn:
     """Entry point: run a command and exit with its code."""
-    sys.exit(run(sys.argv[1:] if arguments is None else arguments))
+    sys.exit(run(sys.argv[1:]))
 
 
 def run(arguments: list[str]) -> int:
@@ -168,8 +168,6 @@ def run(arguments: list[str]) -> int:
     except (click.Abort, KeyboardInterrupt):
         click.echo("interrupted", err=True)
         return INTERRUPTED
-    except Ended as end:
-        return end.code
     except QuorateError as error:
         report(error, as_json="--json" in arguments)
         return exit_code(error)

@@ -42,7 +42,7 @@ from quorate.server.configuration import NodeConfiguration, cache_bytes
 from quorate.server.directory.data_directory import DataDirectory, new_id, read_host_file, refuse_newer
 from quorate.server.directory.json_files import reason
 from quorate.server.network.certificates import ClientTls, peer_tls
-from quorate.server.network.client_ports import bind
+from quorate.server.network.client_ports import check_free
 from quorate.server.process import FILES_WANTED
 from quorate.server.settings.addresses import is_loopback
 from quorate.server.settings.own_addresses import settle_addresses
@@ -182,7 +182,7 @@ def _check_ports(listen: dict[str, str], workers: int) -> Finding:
         host, port = split_address(address)
         for index in range(workers):
             try:
-                bind(join_address(host, port + index), "HTTP client" if what == "http" else what).close()
+                check_free({what: join_address(host, port + index)})
             except StartupError as error:
                 return Finding("ports", "problem", str(error))
     return Finding(

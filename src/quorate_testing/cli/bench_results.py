@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from quorate.cli.common.options import json_option
-from quorate.cli.output.tables import show_table, table_of
+from quorate.cli.output.tables import show_table
 from quorate_testing.bench.plots import plot
 from quorate_testing.bench.results import FIGURES, Results, differences, ratios, read_results
 
@@ -62,17 +62,17 @@ def plot_command(results: tuple[Path, ...], output: Path, as_json: bool) -> None
 
 
 def _show_ratios(rows: list[dict[str, Any]], first: str, second: str) -> None:
-    table = table_of("phase", "operation", "figure", first, second, "ratio")
+    table: list[tuple[str, ...]] = []
     for row in rows:
         titles = row["phase"], row["operation"].replace("_", "-")
         for name in FIGURES:
             pair = row[name]
             if name != "success" or (pair["first"], pair["second"]) != (1, 1):
                 ratio = "–" if pair["ratio"] is None else f"{pair['ratio']:.3f}"
-                table.add_row(*titles, name, f"{pair['first']:,}", f"{pair['second']:,}", ratio)
+                table.append((*titles, name, f"{pair['first']:,}", f"{pair['second']:,}", ratio))
                 titles = "", ""
-        table.add_section()
-    show_table(table)
+        table.append(())
+    show_table(("phase", "operation", "figure", first, second, "ratio"), table)
 
 
 def _text(value: object) -> str:

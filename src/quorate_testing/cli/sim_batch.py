@@ -19,7 +19,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 
 from quorate.cli.exit_codes import ERROR, INTERRUPTED, OK
-from quorate.cli.output.tables import show_table, table_of
+from quorate.cli.output.tables import show_table
 from quorate_testing.cli.sim_story import VIOLATIONS_SHOWN, show_outcome
 from quorate_testing.sim.batch import Difference, run_batch, run_twice
 from quorate_testing.sim.coverage import EXPECTED, LONG_BATCH_RUNS
@@ -119,15 +119,15 @@ def _times(counts: Mapping[str, Count]) -> dict[str, int]:
 
 def _show(summary: Summary) -> None:
     if summary.runs > 1:
-        table = table_of("what happened", "times", "runs")
+        rows: list[tuple[str, ...]] = []
         for name, counts in (("operation", summary.operations), ("fault", summary.faults), ("state", summary.states)):
             order = [state for state in EXPECTED if state in counts] if name == "state" else sorted(counts)
             for what in order:
-                table.add_row(f"{name}: {what}", f"{counts[what].times:,}", f"{counts[what].runs:,}")
-            table.add_section()
+                rows.append((f"{name}: {what}", f"{counts[what].times:,}", f"{counts[what].runs:,}"))
+            rows.append(())
         for state in summary.unreached:
-            table.add_row(f"[red]state: {state}[/]", "[red]0[/]", "[red]0[/]")
-        show_table(table)
+            rows.append((f"state: {state}", "0", "0"))
+        show_table(("what happened", "times", "runs"), rows)
         faults = f"{summary.faults_injected:,} faults, {summary.operations_total:,} operations"
         click.echo(f"{summary.cluster_hours:.2f} cluster-hours, {faults}, {summary.events:,} events")
     else:

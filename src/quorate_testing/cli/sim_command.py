@@ -17,7 +17,7 @@ from quorate._compiled import run_upon_sources
 from quorate.base.errors import CallerError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.cli.common.options import Duration
-from quorate.cli.output.tables import show_table, table_of
+from quorate.cli.output.tables import show_table
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
 from quorate_testing.sim.element_client import CLIENTS_MAX
@@ -68,10 +68,8 @@ def _mutant(_context: click.Context, _parameter: click.Parameter, name: str) -> 
 
 def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
     if wanted:
-        table = table_of("mutant", "bug", "checks that see it")
-        for one in mutants().values():
-            table.add_row(one.name, one.bug, ", ".join(one.checks))
-        show_table(table)
+        rows = [(one.name, one.bug, ", ".join(one.checks)) for one in mutants().values()]
+        show_table(("mutant", "bug", "checks that see it"), rows)
         context.exit()
 
 

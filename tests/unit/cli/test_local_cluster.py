@@ -18,7 +18,7 @@ from quorate.cli.nodes.local_cluster import (
     base_port,
     plan_cluster,
 )
-from quorate.cli.nodes.supervisor import RunOptions, Supervisor
+from quorate.cli.nodes.supervisor import Supervisor
 from quorate.node.membership.metadata import of_value
 from quorate.server.cluster.cluster_file import write_cluster_file
 from quorate.server.cluster.identity import establish, identify
@@ -151,7 +151,7 @@ def test_a_node_that_has_left_is_known_and_not_started_again(tmp_path: Path) -> 
     with pytest.raises(StartupError, match=r"node n2 in .* has left cluster c \(2026.*\) and cannot rejoin. Remove"):
         identify(configuration, directory)
     directory.close()
-    supervisor = Supervisor(plan.specs(), RunOptions("node", {}, as_events=False), lambda children: None)
+    supervisor = Supervisor(plan.specs(), "node", {}, lambda children: None, as_events=False)
     assert [spec.name for spec in supervisor.nodes_to_start()] == ["n1"]
 
 

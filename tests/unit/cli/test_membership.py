@@ -5,12 +5,14 @@ from __future__ import annotations
 import io
 import json
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
 from quorate.base.errors import Unavailable
 from quorate.cli.common import options
 from quorate.cli.connections import cluster_link
+from quorate.cli.connections.link import Link
 from quorate.cli.main import run
 from quorate.cli.membership import changes
 from tests.free_ports import held_port
@@ -368,20 +370,19 @@ def test_between_two_members_that_cannot_be_reached_the_given_node_is_asked(monk
     """As behind port forwarding, where each of them may cost seconds."""
     tried: list[str] = []
 
-    class FakeLink:
-        def __init__(self, address: str, *_: object) -> None:
-            tried.append(address)
-            self.address = address
-            if address != "forwarded:1":
-                raise Unavailable("no connection")
+    def connect_to(link: Link, address: str) -> None:
+        tried.append(address)
+        if address != "forwarded:1":
+            raise Unavailable("no connection")
+        link._connection = MagicMock()
 
-        def document(self, *_: object, write: bool = False) -> dict[str, Any]:
-            version = 2 if len(tried) > 1 else 1
-            return {"ring_version": version, "members": [{"client_address": f"10.0.0.{n}:1"} for n in range(30)]}
+    def ask(*_: object) -> str:
+        version = 2 if len(tried) > 1 else 1
+        members = [{"client_address": f"10.0.0.{n}:1"} for n in range(30)]
+        return json.dumps({"ring_version": version, "members": members})
 
-        def close(self) -> None: ...
-
-    monkeypatch.setattr(cluster_link, "Link", FakeLink)
+    monkeypatch.setattr(Link, "_connect_to", connect_to)
+    monkeypatch.setattr(Link, "_ask", ask)
     with cluster_link.ClusterLink("forwarded:1", None) as link:
         link.learn_members()
         link.until(lambda _: True, "KV.TRANSFERS", 2)

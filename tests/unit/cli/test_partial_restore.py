@@ -140,7 +140,9 @@ def test_a_record_that_is_too_large_fails_the_restore(
     backup, _ = backup_and_state()
     left_out = LeftOut(backup.newest.cluster(), {}, resumes=False)
     whole = PartialRestore(backup, b"", b"", left_out, accepted=False)
-    job = restore._Job(backup, b"", b"", left_out, Sources(backup, []), whole, False, incomplete)
+    job = SimpleNamespace(
+        backup=backup, target=b"", left_out=left_out, sources=Sources(backup, []), whole=whole, incomplete=incomplete
+    )
     records = [
         (storage_key(1, b"b", key), encode_record(Record({1: 1}, [Sibling(1, 1, 1, value)])))
         for key, value in ((b"large", bytes(100)), (b"small", b"v"))

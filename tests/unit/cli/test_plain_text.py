@@ -11,7 +11,7 @@ import pytest
 from quorate.base.plain_text import operands, printable_json
 from quorate.base.saved_text import saved_text
 from quorate.cli.main import run
-from quorate.cli.output.tables import show_document, show_line, show_table, table_of
+from quorate.cli.output.tables import show_document, show_line, show_table
 from quorate.dynamo.ring.buckets import needs_serialised
 
 NAMES = ["a b;c", "it's", "$HOME", "[/red]", ":smile:", "\x1b[2J", "\x9b1m", "a\nb", "\u202eabc", "\udcff", "zoë"]
@@ -26,11 +26,9 @@ def test_a_shell_reads_suggested_words_back() -> None:
 
 
 def test_output_has_no_control_characters_and_no_markup(capsys: pytest.CaptureFixture[str]) -> None:
-    table = table_of("[bold]name")
     for name in NAMES:
-        table.add_row(name)
         show_line(name)
-    show_table(table)
+    show_table(["[bold]name"], [[name] for name in NAMES])
     show_document({"names": NAMES}, False, lambda document: print(*document["names"]))
     run(["get", "b", "k", "\x1b[2J"])
     shown = "".join(capsys.readouterr())

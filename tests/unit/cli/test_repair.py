@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.cli.main import run
-from quorate.cli.recovery.repair import progress_of
+from quorate.cli.recovery.maintenance import progress_of
 from tests.unit.cli.scripted_cluster import bulk
 from tests.unit.cli.scripted_node import ScriptedNode
 

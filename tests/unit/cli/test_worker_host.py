@@ -30,7 +30,7 @@ def made() -> Iterator[list[WorkerHost]]:
     hosts: list[WorkerHost] = []
     yield hosts
     for host in hosts:
-        host._directory.close()
+        host.directory.close()
 
 
 def listens() -> dict[str, str]:
@@ -43,7 +43,7 @@ def listens() -> dict[str, str]:
 def host_in(path: Path, made: list[WorkerHost], **flags: Any) -> WorkerHost:
     """A host that was prepared as `quorate start` does it with these flags; whoever held the directory lets it go."""
     for host in made:
-        host._directory.close()
+        host.directory.close()
     configuration = load_configuration(None, {"data": str(path), **flags})
     made.append(WorkerHost(DataDirectory.open(path), configuration, None, flags))
     made[-1].prepare()

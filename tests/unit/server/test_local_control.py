@@ -128,7 +128,7 @@ def ask(state: str, action: str, name: str = "n2") -> tuple[dict[str, Child], An
     async def start(name: str) -> None:
         children[name] = Child("starting")
 
-    control = Control(lambda: children, start, lambda text: None)
+    control = Control(children, start, lambda text: None)
     asyncio.run(control.answer(children["n1"], {"id": 7, "node": name, "action": action}))
     (line,) = children["n1"].process.stdin.lines
     assert line["id"] == 7

@@ -21,7 +21,7 @@ from quorate.base.saved_text import saved_text
 from quorate.cli.common.options import LocalPath, stacked
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document
-from quorate.node.users.users import SALT_BYTES, UserChange, check_password, hash_random, hash_slowly
+from quorate.node.users.users import SALT_BYTES, PasswordHash, UserChange, check_password, hash_random, hash_slowly
 from quorate.server.directory.json_files import reason
 
 GENERATED_BYTES: Final = 32
@@ -87,7 +87,7 @@ def set_command(
         if name in link.document("KV.USERS"):
             if ask or password_file:
                 raise CallerError(f"user '{name}' exists. To change the password, run `quorate user password {name}`")
-            link.document("KV.USER", "SET", name, msgspec.json.encode(change), write=True)
+            set_user(link, name, change)
             return
         _set_password(link, name, change, _new_password(name, password_file, ask), as_json)
     if cluster.password is None:
@@ -121,7 +121,7 @@ def password_command(
     """
     with cluster.link() as link:
         if drop_old:
-            link.document("KV.USER", "SET", name, msgspec.json.encode(UserChange(drop_old=True)), write=True)
+            set_user(link, name, UserChange(drop_old=True))
             return
         if name not in link.document("KV.USERS"):
             raise CallerError(f"there is no user '{name}'. `quorate user list` shows all")
@@ -181,11 +181,15 @@ def _new_password(name: str, file: Path | None, ask: bool) -> str:
     return chosen
 
 
+def set_user(link: Link, name: str, change: UserChange, new: PasswordHash | None = None) -> None:
+    password = [] if new is None else [f"{new.kind}:{new.salt.hex()}:{new.digest.hex()}"]
+    link.document("KV.USER", "SET", name, msgspec.json.encode(change), *password, write=True)
+
+
 def _set_password(link: Link, name: str, change: UserChange, chosen: str, as_json: bool) -> None:
     password = chosen or secrets.token_urlsafe(GENERATED_BYTES)
     hashed = (hash_slowly if chosen else hash_random)(password.encode(), secrets.token_bytes(SALT_BYTES))
-    body = f"{hashed.kind}:{hashed.salt.hex()}:{hashed.digest.hex()}"
-    link.document("KV.USER", "SET", name, msgspec.json.encode(change), body, write=True)
+    set_user(link, name, change, hashed)
     if not chosen:
         click.echo(f"Password of {name}, which is not shown again:", err=True)
         show_document({"user": name, "password": password}, as_json, lambda document: click.echo(document["password"]))

@@ -7,7 +7,6 @@ import click
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.plain_text import printable
-from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
 
 
@@ -15,7 +14,7 @@ def has_properties(link: Link, bucket: bytes) -> bool:
     return bucket.decode(errors="replace") in link.document("KV.BUCKETS")
 
 
-def may_hold_keys(link: Link | ClusterLink, bucket: bytes) -> bool:
+def may_hold_keys(link: Link, bucket: bytes) -> bool:
     try:
         cursor, keys = link.command("KV.KEYS", bucket, "LIMIT", 1)
     except (CallerError, Unavailable):  # The user may lack the right to list the bucket's keys.

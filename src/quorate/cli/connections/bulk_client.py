@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any
 
 from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
 from quorate.base.keyspace import canonical_name, slot_of_name
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.import_export.export_format import Value, read_value
 from quorate.client.asynchronous import Bucket
@@ -80,26 +82,26 @@ def _extended(command: Command, *arguments: bytes) -> Command:
     return command
 
 
+@dataclass
 class BucketSource:
     """Reads a bucket for an export."""
 
-    def __init__(self, access: ClusterAccess, bucket: bytes) -> None:
-        self._access = access
-        self._bucket = bucket
+    access: ClusterAccess
+    bucket: bytes
 
-    async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]:
-        return await self._access.bucket(self._bucket).keys_page(prefix, limit, cursor)
+    async def keys_page(self, cursor: str) -> tuple[list[str], str]:
+        return await self.access.bucket(self.bucket).keys_page("", LIST_PAGE_KEYS_MAX, cursor)
 
     async def get(self, key: str) -> list[Value]:
-        command = _extended(commands.get_command(self._bucket, key, None), b"LIFETIMES")
+        command = _extended(commands.get_command(self.bucket, key, None), b"LIFETIMES")
         with old_nodes_refused():
-            _, rows, *_ = await self._access.calls.execute(command, self._bucket, None)
+            _, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
         return [read_value(data, content_type, *rest) for data, content_type, _, *rest in rows]
 
     async def part(self, key: bytes, cursor: bytes) -> list[Any]:
-        command = _command(b"KV.GETPART", self._bucket, key, list, cursor, b"LIFETIMES")
+        command = _command(b"KV.GETPART", self.bucket, key, list, cursor, b"LIFETIMES")
         with old_nodes_refused():
-            return list(await self._access.calls.execute(command, self._bucket, None) or ())
+            return list(await self.access.calls.execute(command, self.bucket, None) or ())
 
 
 class BucketSink:

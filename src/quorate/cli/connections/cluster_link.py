@@ -22,24 +22,13 @@ POLL_INTERVAL_S = 0.5
 ANSWER_TIMEOUT_S = 20.0
 
 
-class ClusterLink:
-    """Sends requests to `node`, or to another member once that node is gone.
-
-    Raises `Unavailable` if `node` does not answer at first.
-    """
+class ClusterLink(Link):
+    """A link to `node`, whose `question` and `until` move on to other members once that node is gone."""
 
     def __init__(self, node: str, password: str | None) -> None:
-        self._password = password
-        self._addresses = [node]
-        self._link: Link | None = Link(node, password, ANSWER_TIMEOUT_S)
-
-    def ask(self, *arguments: bytes | str | int, write: bool = False) -> Any:
-        """Send one command to the current node without retries, and return its JSON reply."""
-        return self._connected().document(*arguments, write=write)
-
-    def command(self, *arguments: bytes | str | int) -> Any:
-        """Send one command to the current node without retries, and return its raw reply."""
-        return self._connected().command(*arguments)
+        super().__init__(node, password, ANSWER_TIMEOUT_S)
+        self._route = [node]
+        """The addresses in the order in which they are tried, beginning with the current one."""
 
     def question(self, *arguments: bytes | str | int, write: bool = False) -> Any:
         """Return the JSON reply of the first known member that answers. Raises `Unavailable` if none does.
@@ -47,19 +36,17 @@ class ClusterLink:
         A `write` moves on to the next member only if the previous one has certainly not done it.
         """
         problem: QuorateError | None = None
-        for _ in range(len(self._addresses)):
+        for _ in range(len(self._route)):
             try:
-                return self.ask(*arguments, write=write)
+                return self.document(*arguments, write=write)
             except Unavailable as error:
                 problem = problem or error
                 self._move_on()
             except PasswordRefused:
-                refusing = self._addresses[0]
-                others = [address for address in self._addresses if address != refusing]
+                others = [address for address in self._route if address != self._route[0]]
                 if not others:
                     raise
-                self.close()
-                self._addresses = others
+                self._move_on(others)
         assert problem is not None, "there is always one address"
         raise problem
 
@@ -69,9 +56,9 @@ class ClusterLink:
         The current node is retried after each fallback, because behind port forwarding it is the only reachable one.
         """
         document: dict[str, Any] = self.question("KV.MEMBERS")
-        here = self._addresses[0]
+        here = self._route[0]
         others = dict.fromkeys(one["client_address"] for one in document["members"] if one["client_address"] != here)
-        self._addresses = [address for other in others for address in (here, other)] or [here]
+        self._route = [address for other in others for address in (here, other)] or [here]
         return document
 
     def until(self, done: Callable[[dict[str, Any]], bool], command: str, version: int) -> dict[str, Any]:
@@ -97,26 +84,11 @@ class ClusterLink:
                         return document
             pause()
 
-    def close(self) -> None:
-        if self._link is not None:
-            self._link.close()
-            self._link = None
-
-    def __enter__(self) -> ClusterLink:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def _move_on(self, route: list[str] | None = None) -> None:
+        """Switch to the next member, or to the first of a new `route`, for the following request."""
         self.close()
-
-    def _connected(self) -> Link:
-        if self._link is None:
-            self._link = Link(self._addresses[0], self._password, ANSWER_TIMEOUT_S)
-        return self._link
-
-    def _move_on(self) -> None:
-        """Switch to the next member for the following request."""
-        self.close()
-        self._addresses.append(self._addresses.pop(0))
+        self._route = route or [*self._route[1:], self._route[0]]
+        self._choose(self._route[0])
 
 
 def pause() -> None:

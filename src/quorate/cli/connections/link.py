@@ -14,14 +14,14 @@ import sys
 import time
 from collections.abc import Callable, Container, Iterator, Sequence
 from functools import wraps
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, Self, cast
 
 import click
 
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, Overloaded, PeerError, QuorateError, Unavailable
 from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, REQUEST_TIMEOUT_MAX_MS
-from quorate.cli.common.options import F, json_option
+from quorate.cli.common.options import F, json_option, stacked
 from quorate.cli.connections.tls import encrypted, tls_options
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
@@ -64,9 +64,7 @@ class Link:
         reply_timeout_s: float = REPLY_TIMEOUT_S,
         patience_ms: float | None = None,
     ) -> None:
-        self._addresses = {each.strip(): parse_address(each.strip(), "--node") for each in addresses.split(",")}
-        self._address = next(iter(self._addresses))
-        """The address of the current or most recent connection."""
+        self._choose(addresses)
         self._password = password
         self._reply_timeout_s = reply_timeout_s
         self._patience_ms = patience_ms
@@ -74,6 +72,11 @@ class Link:
         self.incomplete = False
         """True once a listing with PARTIAL has lacked replicas."""
         self._patiently(self._connect)
+
+    def _choose(self, addresses: str) -> None:
+        self._addresses = {each.strip(): parse_address(each.strip(), "--node") for each in addresses.split(",")}
+        self._address = next(iter(self._addresses))
+        """The address of the current or most recent connection."""
 
     def command(self, *arguments: bytes | str | int, write: bool = False) -> Any:
         """Send one command, and return its reply: bytes, int, None or a list of those. Raises the node's error.
@@ -181,7 +184,7 @@ class Link:
             self._connection.socket.close()
             self._connection = None
 
-    def __enter__(self) -> Link:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -216,6 +219,24 @@ class Cluster(NamedTuple):
             yield found
 
 
+_node_options = stacked(
+    click.option(
+        "--node",
+        envvar="QUORATE_NODE",
+        default=NODE_DEFAULT,
+        metavar="HOST:CLIENTPORT,…",
+        help="Any node of the cluster. If you name several, the first that answers is used."
+        f"  [env: QUORATE_NODE; default: {NODE_DEFAULT}]",
+    ),
+    click.option("--user", envvar="QUORATE_USER", help="User.  [env: QUORATE_USER; default: default]"),
+    click.option(
+        "--password", envvar="QUORATE_PASSWORD", help="Password of the cluster, or of --user.  [env: QUORATE_PASSWORD]"
+    ),
+    tls_options,
+    json_option,
+)
+
+
 def node_options(function: F) -> F:
     """Add the options of every command that talks to a running node: --node, --user, --password, --tls and --json.
 
@@ -229,31 +250,13 @@ def node_options(function: F) -> F:
         try:
             return function(*arguments, cluster=Cluster(node, credentials(user, password)), **options)
         except Forbidden as error:
-            raise _in_terms_of_this_command(error) from None
+            who, no_admin, _ = str(error).partition(NO_ADMIN)
+            if not no_admin:
+                raise
+            name = click.get_current_context().command_path  # The node's error names a request that the user never saw.
+            raise Forbidden(f"`{name}` needs admin rights, which {who} does not have") from None
 
-    found: Any = tls_options(json_option(command))
-    found = click.option(
-        "--password", envvar="QUORATE_PASSWORD", help="Password of the cluster, or of --user.  [env: QUORATE_PASSWORD]"
-    )(found)
-    found = click.option("--user", envvar="QUORATE_USER", help="User.  [env: QUORATE_USER; default: default]")(found)
-    found = click.option(
-        "--node",
-        envvar="QUORATE_NODE",
-        default=NODE_DEFAULT,
-        metavar="HOST:CLIENTPORT,…",
-        help="Any node of the cluster. If you name several, the first that answers is used."
-        f"  [env: QUORATE_NODE; default: {NODE_DEFAULT}]",
-    )(found)
-    return cast(F, found)
-
-
-def _in_terms_of_this_command(error: Forbidden) -> Forbidden:
-    """Reword a permission error to name the `quorate` command that the user ran, instead of the request that it
-    sent."""
-    user, no_admin, _ = str(error).partition(NO_ADMIN)
-    if not no_admin:
-        return error
-    return Forbidden(f"`{click.get_current_context().command_path}` needs admin rights, which {user} does not have")
+    return cast(F, _node_options(command))
 
 
 def reply_error(text: str) -> QuorateError:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.base.errors import CallerError, Unavailable
-from quorate.cli.common.options import F, LocalPath
+from quorate.cli.common.options import LocalPath, stacked
 
 if TYPE_CHECKING:
     from ssl import SSLContext  # Importing `ssl` would double the time of `quorate get`.
@@ -22,25 +22,22 @@ if TYPE_CHECKING:
 _options: dict[str, Any] = {}
 
 
-def tls_options(function: F) -> F:
-    """Add the TLS options to a command. Their values are stored in this module, and not passed to the command."""
-    file = LocalPath(exists=True, dir_okay=False)
+def _keep(_context: click.Context, parameter: click.Parameter, value: Any) -> None:
+    _options[str(parameter.name)] = value
 
-    def keep(_context: click.Context, parameter: click.Parameter, value: Any) -> None:
-        _options[str(parameter.name)] = value
 
-    function = click.option(
-        "--certificate", type=file, metavar="FILE", envvar="QUORATE_CERTIFICATE", expose_value=False, callback=keep,
-        help="Client certificate with its key, if the cluster asks for one.  [env: QUORATE_CERTIFICATE]",
-    )(function)  # fmt: skip
-    function = click.option(
-        "--ca", type=file, metavar="FILE", envvar="QUORATE_CA", expose_value=False, callback=keep,
-        help="Use TLS, and accept certificates from this CA only.  [env: QUORATE_CA]",
-    )(function)  # fmt: skip
-    return click.option(
-        "--tls", is_flag=True, envvar="QUORATE_TLS", expose_value=False, callback=keep,
-        help="Use TLS, and accept certificates from the CAs of this machine.  [env: QUORATE_TLS]",
-    )(function)  # fmt: skip
+def _option(name: str, text: str, **kind: Any) -> Any:
+    variable = f"QUORATE_{name.upper()}"
+    text = f"{text}  [env: {variable}]"
+    return click.option(f"--{name}", envvar=variable, expose_value=False, callback=_keep, help=text, **kind)
+
+
+_FILE = {"type": LocalPath(exists=True, dir_okay=False), "metavar": "FILE"}
+tls_options = stacked(
+    _option("tls", "Use TLS, and accept certificates from the CAs of this machine.", is_flag=True),
+    _option("ca", "Use TLS, and accept certificates from this CA only.", **_FILE),
+    _option("certificate", "Client certificate with its key, if the cluster asks for one.", **_FILE),
+)
 
 
 def tls_context() -> SSLContext | None:

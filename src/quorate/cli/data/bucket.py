@@ -199,8 +199,8 @@ def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties
     no."""
     wanted = dict(text.split("=", 1) for text in properties).get("conflicts")
     if wanted == FOLLOW and bucket is not None:
-        wanted = link.ask("KV.DEFAULTS")["conflicts"]
-    if wanted not in ("lww", "none") or link.ask(*_about(bucket, bucket is None))["conflicts"] != "siblings":
+        wanted = link.document("KV.DEFAULTS")["conflicts"]
+    if wanted not in ("lww", "none") or link.document(*_about(bucket, bucket is None))["conflicts"] != "siblings":
         return
     if bucket is not None and not may_hold_keys(link, bucket_bytes(bucket)):
         return
@@ -220,7 +220,7 @@ def changed(link: ClusterLink, command: list[bytes | str], patient: bool) -> dic
     """Send `command` and return its reply. If `patient`, first wait for any other change that is in progress."""
     for _ in range(PLANS_MAX):
         try:
-            document: dict[str, Any] = link.ask(*command, write=True)
+            document: dict[str, Any] = link.document(*command, write=True)
             return document
         except CallerError as error:
             if UNDER_WAY not in str(error) or not patient:

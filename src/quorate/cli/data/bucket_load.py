@@ -29,6 +29,7 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.data.bucket_epochs import force_option, replacing
 from quorate.cli.import_export.commands import announce_trimming, concurrency_option, open_any_rows, patience_option
 from quorate.cli.import_export.csv_header import Layout
+from quorate.cli.import_export.export_format import COLLECTION_TYPES
 from quorate.cli.import_export.importer import BATCH_BYTES_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
@@ -42,7 +43,6 @@ from quorate.node.buckets.table_names import BUCKET_PREFIX
 VERIFIED_TOGETHER = 2_048
 UNCHANGED = "The bucket is unchanged"
 _LOADED = "loaded {rows} rows into {bucket} in {seconds} s"
-COLLECTION_TYPES: Final = "application/vnd.quorate."
 VALUE_BYTES_MAX: Final = 64 * KIB
 PUT_KEYS_MAX: Final = 100_000
 BLOCKS_AT_ONCE: Final = 8
@@ -55,13 +55,7 @@ BLOCKS_AT_ONCE: Final = 8
     "  quorate bucket load products part-1.csv part-2.csv --key sku",
 )
 @click.argument("bucket")
-@click.argument(
-    "files",
-    nargs=-1,
-    required=True,
-    metavar="FILE...",
-    type=LocalPath(exists=True, allow_dash=True),
-)
+@click.argument("files", nargs=-1, required=True, metavar="FILE...", type=LocalPath(exists=True, allow_dash=True))
 @click.option("--key", "key_field", metavar="FIELD", help="Load rows of another program, with their keys in FIELD.")
 @layout_options
 @click.option("--allow-empty", is_flag=True, help="Replace the bucket even if the files have no rows.")

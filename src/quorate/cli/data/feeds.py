@@ -13,10 +13,11 @@ from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import LocalPath, bucket_bytes, partial_option, warn_of_gaps, write_bytes
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
+from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document
 from quorate.client.wire.index_commands import unrepeated
 from quorate.node.indexes.feed_protocol import NOW, POLL_MS, WAIT_MS_MAX, Repeats
+from quorate.server.directory.json_files import failing_as
 
 PATIENCE_MS = 10_000
 """How long `watch` repeats a request that the cluster cannot answer."""
@@ -87,24 +88,17 @@ def watch_command(
 
 
 def _line(row: list[Any], as_json: bool) -> bytes:
-    key, event, (context, siblings, *_), *_ = row
-    if not as_json:
-        return b"%b %b" % (event, key_line(key))
-    state = {"event": event.decode(), "context": context.decode(), "siblings": list(map(sibling_fields, siblings))}
-    return json_line({**key_fields(key), **state})
+    key, event, got, *_ = row
+    return json_line(entry_fields(key, got, event=event.decode())) if as_json else b"%b %b" % (event, key_line(key))
 
 
 def _stored(path: Path | None) -> bytes:
-    try:
+    with failing_as(CallerError, f"cannot read {path}"):
         return path.read_bytes().strip() if path is not None and path.exists() else b""
-    except OSError as error:
-        raise CallerError(f"cannot read {path}: {error.strerror}") from error
 
 
 def _store(path: Path, cursor: bytes) -> None:
     new = path.with_name(f"{path.name}.new")
-    try:
+    with failing_as(CallerError, f"cannot write {path}"):
         new.write_bytes(cursor + b"\n")
         new.replace(path)
-    except OSError as error:
-        raise CallerError(f"cannot write {path}: {error.strerror}") from error

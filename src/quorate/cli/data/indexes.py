@@ -11,8 +11,8 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import bucket_bytes, partial_option, warn_of_gaps, write_bytes
 from quorate.cli.connections.link import Cluster, Link, node_options
-from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
-from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table, shown, table_of
+from quorate.cli.output.json_values import entry_fields, json_line, key_line
+from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table
 
 POLL_S = 0.2
 COUNTED_MAX = 10_000
@@ -135,14 +135,11 @@ def query_command(
     command += [option for option, given in (("REV", reverse), ("VALUES", as_json), ("PARTIAL", partial)) if given]
     with cluster.link() as link:
         for entries, _ in link.pages(command, limit):
-            write_bytes(b"".join([_json_line(*entry) if as_json else key_line(entry) for entry in entries]))
+            write_bytes(
+                b"".join([json_line(entry_fields(*entry)) if as_json else key_line(entry) for entry in entries])
+            )
         if link.incomplete:
             warn_of_gaps()
-
-
-def _json_line(key: bytes, got: list[Any]) -> bytes:
-    document = {**key_fields(key), "context": got[0].decode(), "siblings": [sibling_fields(row) for row in got[1]]}
-    return json_line(document)
 
 
 def _named(document: dict[str, Any], name: str) -> dict[str, Any]:
@@ -156,11 +153,12 @@ def _print(document: dict[str, Any]) -> None:
     if not document["indexes"]:
         show_line("The bucket has no indexes.")
         return
-    table = table_of("index", "field", "type", "state", *["entries"] * ("entries" in document["indexes"][0]))
+    rows = []
     for index in document["indexes"]:
         state = "ready" if index["state"] == "ready" else f"building, {index['progress']:.0%}"
-        entries = [shown(index["entries"]) + "+" * index["more_entries"]] if "entries" in index else []
-        table.add_row(index["name"], index["field"], index["type"], state, *entries)
-    show_table(table)
+        rows.append([index["name"], index["field"], index["type"], state])
+        if "entries" in index:
+            rows[-1].append(f"{index['entries']}+" if index["more_entries"] else index["entries"])
+    show_table(("index", "field", "type", "state", "entries")[: len(rows[0])], rows)
     if document["missing"]:
         show_line(f"Not counted, because they did not answer: {', '.join(document['missing'])}")

@@ -20,7 +20,7 @@ from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.base.plain_text import operands, printable
 from quorate.cli.common.options import Duration, bucket_bytes, key_bytes, timeout_option, write_bytes
 from quorate.cli.connections.link import Cluster, Link, node_options
-from quorate.cli.exit_codes import SIBLINGS, Ended, NotFound
+from quorate.cli.exit_codes import OK, SIBLINGS, NotFound
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 
@@ -112,7 +112,7 @@ def put_command(
 @node_options
 def get_command(
     bucket: str, key: str | None, r: int | None, timeout_ms: int | None, cluster: Cluster, as_json: bool
-) -> None:
+) -> int:
     """Print the value of KEY. Like `put` and `delete`, it also takes the name that Redis clients use: BUCKET:KEY.
 
     If there are several concurrent ones, print all of them with their context as JSON and exit with 3. On a terminal,
@@ -127,15 +127,16 @@ def get_command(
         words = operands(bucket, key, "MERGED")
         words = f"--context CONTEXT {words}" if words.startswith("-- ") else f"{words} --context CONTEXT"
         click.echo(f"{len(rows)} concurrent values; settle them with: quorate put {words}", err=True)
-        raise Ended(SIBLINGS)
+        return SIBLINGS
     if not rows:
         if as_json:
             _print_json({"bucket": bucket, "key": key, "context": context, "siblings": []})
         raise NotFound(f"{bucket}/{key} holds no value")
     if as_json:
         _print_json({"bucket": bucket, "key": key, "context": context, **sibling_fields(rows[0])})
-        return
-    write_bytes(printable(rows[0][0]).encode() + b"\n" if sys.stdout.isatty() else rows[0][0])
+    else:
+        write_bytes(printable(rows[0][0]).encode() + b"\n" if sys.stdout.isatty() else rows[0][0])
+    return OK
 
 
 @click.command(

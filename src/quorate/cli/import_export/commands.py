@@ -8,7 +8,6 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -140,7 +139,9 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
     if isinstance(file, ObjectStore):
         url_hash = xxh32_hexdigest(str(file).encode())  # Objects in different folders may have the same name.
         file = click.get_current_context().with_resource(downloaded(file))
-        settings = settings.beside(Path(f"{file.name}.{url_hash}"))  # The temporary folder will be gone on a resume.
+        # The temporary folder will be gone on a resume.
+        journal_path, rejects_path = settings.files_beside(Path(f"{file.name}.{url_hash}"))
+        settings = settings._replace(journal_path=journal_path, rejects_path=rejects_path)
     with open_saved(file, layout) as source:
         if name.startswith(BUCKET_PREFIX):
             rows = TableTarget(name, settings.cluster).rows_to_add(file, source, key_field, layout)
@@ -170,8 +171,8 @@ def _import_rows(
     settings: Settings,
     as_json: bool,
 ) -> int:
-    cluster, concurrency, patience_s, restart, journal_path, rejects_path = settings.beside(_beside(file))
-    assert journal_path is not None and rejects_path is not None
+    cluster, concurrency, patience_s, restart, *_ = settings
+    journal_path, rejects_path = settings.files_beside(_beside(file))
     check_own_files(journal_path, rejects_path, files_read(file))
     name, patience, began = bucket_bytes(bucket), Patience(patience_s), time.monotonic()
 
@@ -268,11 +269,10 @@ def export_command(
     export and a warning instead, unless that would replace an earlier export, or BUCKET is a deleted DynamoDB table.
     """
     name, patience = bucket_bytes(bucket), Patience(patience_s)
-    access = partial(ClusterAccess, *cluster, patience.attempt_ms)
     file = None if isinstance(file, Path) and names_stdout(file) else file
     local = uploaded(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
     with local as path, written(path) as out:
-        count = asyncio.run(_export(access, name, out, is_stream(path), accepts_partial, concurrency, patience))
+        count = asyncio.run(_export(cluster, name, out, is_stream(path), accepts_partial, concurrency, patience))
         if not (count or allow_empty):
             with cluster.link() as link:
                 _check_empty_export(link, name, file)
@@ -299,7 +299,7 @@ def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | No
 
 
 async def _export(
-    connect: Callable[[], ClusterAccess],
+    cluster: Cluster,
     name: bytes,
     out: BinaryIO,
     to_stream: bool,
@@ -317,7 +317,7 @@ async def _export(
     def write(line: bytes) -> None:
         out.write(printable_json(line.decode()).encode() if escapes else line)
 
-    async with connect() as access:
+    async with ClusterAccess(*cluster, patience.attempt_ms) as access:
         properties = await patience.call(access.bucket(name).properties)
         has_ttl = bool(properties["ttl"])
         if not accepts_partial and can_split_transactions(properties):

@@ -33,6 +33,8 @@ from quorate.base.errors import CallerError, NewerFormat
 from quorate.base.keyspace import check_key
 
 JSON_TYPE = "application/json"
+COLLECTION_TYPES = "application/vnd.quorate."
+"""The content types of all collections begin with this."""
 EXPORT_FORMAT = 3
 _MARKER = b" "
 _STREAM = "application/vnd.quorate.stream+json"

@@ -14,6 +14,7 @@ import tempfile
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -22,7 +23,6 @@ from msgspec.structs import replace
 
 from quorate._platform import names_descriptor, sync_file
 from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
-from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import BucketSource, ClusterAccess, old_nodes_refused
 from quorate.cli.connections.link import Link
@@ -62,25 +62,19 @@ async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]
             return
 
 
+@dataclass
 class Exporter:
     """Exports all keys of `source`, with at most `concurrency` values in memory.
 
     After each page of keys, it calls `on_page` with the number of keys so far.
     """
 
-    def __init__(
-        self,
-        source: BucketSource,
-        patience: Patience,
-        concurrency: int = CONCURRENCY_DEFAULT,
-        on_page: Callable[[int], None] = lambda count: None,
-    ) -> None:
-        self.keys = 0
-        """The number of keys exported so far."""
-        self._source = source
-        self._patience = patience
-        self._concurrency = concurrency
-        self._on_page = on_page
+    source: BucketSource
+    patience: Patience
+    concurrency: int = CONCURRENCY_DEFAULT
+    on_page: Callable[[int], None] = lambda count: None
+    keys: int = 0
+    """The number of keys exported so far."""
 
     async def lines(self) -> AsyncIterator[bytes]:
         """Yield the lines of the export, each with its newline. Raises `Unavailable` if the cluster stays
@@ -89,7 +83,7 @@ class Exporter:
         try:
             async for key in self._keys():
                 reading.append((key, asyncio.create_task(self._line(key))))
-                if len(reading) == self._concurrency:
+                if len(reading) == self.concurrency:
                     async for line in self._lines_of(*reading.popleft()):
                         yield line
             while reading:
@@ -107,25 +101,25 @@ class Exporter:
             yield line
         if line is not None:
             return
-        name, read_part = key.encode("utf-8", "surrogateescape"), self._source.part
-        async for part in lines_in_parts(name, lambda cursor: self._patience.call(partial(read_part, name, cursor))):
+        name, read_part = key.encode("utf-8", "surrogateescape"), self.source.part
+        async for part in lines_in_parts(name, lambda cursor: self.patience.call(partial(read_part, name, cursor))):
             yield part
 
     async def _keys(self) -> AsyncIterator[str]:
         cursor, count = "", 0
         while True:
-            page, cursor = await self._patience.call(partial(self._source.keys_page, "", LIST_PAGE_KEYS_MAX, cursor))
+            page, cursor = await self.patience.call(partial(self.source.keys_page, cursor))
             for key in page:
                 yield key
             count += len(page)
-            self._on_page(count)
+            self.on_page(count)
             if not cursor:
                 return
 
     async def _line(self, key: str) -> bytes | None:
         """Return the export line of `key`, or None if its collection is so large that it must be read in parts."""
         try:
-            values = await self._patience.call(partial(self._source.get, key))
+            values = await self.patience.call(partial(self.source.get, key))
         except CallerError as error:
             if TOO_LARGE_FOR_ONE_VALUE not in str(error):
                 raise
@@ -135,35 +129,26 @@ class Exporter:
         return write_line(key.encode("utf-8", "surrogateescape"), values)
 
 
+@dataclass
 class WholeExport:
     """Exports a snapshot to `out`, which it truncates if it has to start again.
 
     After each page, it calls `on_keys` with the number of keys so far. `has_ttl` is true if the bucket has a `ttl`.
     """
 
-    def __init__(
-        self,
-        access: ClusterAccess,
-        bucket: bytes,
-        out: BinaryIO,
-        patience: Patience,
-        on_keys: Callable[[int], None],
-        has_ttl: bool = False,
-    ) -> None:
-        self._access = access
-        self._bucket = bucket
-        self._out = out
-        self._patience = patience
-        self._on_keys = on_keys
-        self._has_ttl = has_ttl
-        self._is_empty = True
-        self._link: Link | None = None
+    access: ClusterAccess
+    bucket: bytes
+    out: BinaryIO
+    patience: Patience
+    on_keys: Callable[[int], None]
+    has_ttl: bool = False
+    _link: Link | None = None
 
     async def run(self) -> int:
         """Run the export, and return the number of keys. Raises `Unavailable` if no snapshot lasts long enough."""
         try:
             for left in reversed(range(_SNAPSHOTS_MAX)):
-                number = await self._patience.call(partial(self._ask, "OPEN"))
+                number = await self.patience.call(partial(self._ask, "OPEN"))
                 if not number:
                     break
                 try:
@@ -181,9 +166,8 @@ class WholeExport:
         raise Unavailable(_NO_SNAPSHOTS)
 
     async def _snapshot(self, number: int) -> int:
-        self._is_empty = True
-        self._out.seek(0)
-        self._out.truncate()
+        self.out.seek(0)
+        self.out.truncate()
         cursor, keys = b"", 0
         while True:
             cursor, rows = await self._read("READ", number, cursor)
@@ -194,22 +178,21 @@ class WholeExport:
                     async for line in lines_in_parts(key, partial(self._read, "PART", number, key)):
                         self._write_line(line)
             keys += len(rows)
-            self._on_keys(keys)
+            self.on_keys(keys)
             if not cursor:
                 return keys
 
     async def _read(self, *arguments: bytes | str | int) -> Any:
         """Read from the snapshot, and retry while the node is overloaded, since it keeps the snapshot."""
-        return await self._patience.call(partial(self._ask, *arguments, "LIFETIMES"), only_overloaded=True)
+        return await self.patience.call(partial(self._ask, *arguments, "LIFETIMES"), only_overloaded=True)
 
     def _write_line(self, line: bytes) -> None:
-        self._out.write(marked(line, self._is_empty and self._has_ttl))
-        self._is_empty = False
+        self.out.write(marked(line, self.has_ttl and not self.out.tell()))
 
     async def _ask(self, *arguments: bytes | str | int) -> Any:
         await asyncio.sleep(0)  # The link blocks, so yield to the event loop here to let Ctrl-C take effect.
         with old_nodes_refused():
-            return self._command("KV.SNAPSHOT", self._bucket, *arguments)
+            return self._command("KV.SNAPSHOT", self.bucket, *arguments)
 
     def _command(self, *arguments: bytes | str | int) -> Any:
         """Send a command to the same node as before while it answers, because only that node has the snapshot."""
@@ -222,9 +205,9 @@ class WholeExport:
                 self._disconnect()
                 raise
         errors: list[QuorateError] = []
-        for address in self._access.addresses():
+        for address in self.access.addresses():
             try:
-                self._link = Link(address, self._access.password, _REPLY_TIMEOUT_S)
+                self._link = Link(address, self.access.password, _REPLY_TIMEOUT_S)
                 reply = self._link.command(*arguments)
             except (Unavailable, CallerError) as error:
                 is_refusal = self._link is not None and isinstance(error, CallerError)

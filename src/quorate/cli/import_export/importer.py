@@ -17,6 +17,7 @@ import asyncio
 import hashlib
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from math import inf
@@ -27,7 +28,7 @@ from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown
 from quorate.base.limits import MIB, VALUE_BYTES_MAX_DEFAULT
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import BucketSink
-from quorate.cli.import_export.export_format import Value, halves
+from quorate.cli.import_export.export_format import COLLECTION_TYPES, Value, halves
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
 from quorate.dynamo.versions.record import Context
@@ -48,7 +49,6 @@ _FIELDS_EXPIRED = "expired"
 """Stands for the context of a hash whose fields so far have all expired. Its next part begins the hash."""
 _AFTER_REJECTED = "an earlier part of this collection was rejected"
 _TOO_LARGE = "a value has at most"
-_COLLECTION_TYPES = "application/vnd.quorate."
 
 InBulk = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
 """A function that stores some rows of a batch by a faster method, and returns the remaining rows."""
@@ -58,27 +58,20 @@ class _InDoubt(Exception):
     """The cluster cannot tell whether a row was stored."""
 
 
+@dataclass
 class Importer:
-    def __init__(
-        self,
-        rows: Rows,
-        sink: BucketSink,
-        journal: Journal,
-        patience: Patience,
-        concurrency: int = CONCURRENCY_DEFAULT,
-        on_progress: Callable[[Progress], None] = lambda progress: None,
-        in_bulk: InBulk | None = None,
-    ) -> None:
-        self._rows = rows
-        self._sink = sink
-        self._journal = journal
-        self._patience = patience
-        self._concurrency = concurrency
-        self._on_progress = on_progress
-        self._in_bulk = in_bulk
-        self._sent_line, self._sent_ms = journal.progress.sent_line, journal.progress.sent_ms
+    rows: Rows
+    sink: BucketSink
+    journal: Journal
+    patience: Patience
+    concurrency: int = CONCURRENCY_DEFAULT
+    on_progress: Callable[[Progress], None] = lambda progress: None
+    in_bulk: InBulk | None = None
+
+    def __post_init__(self) -> None:
+        self._sent_line, self._sent_ms = self.journal.progress.sent_line, self.journal.progress.sent_ms
         """The last line that an interrupted earlier run may have sent, and when it did so."""
-        self._may_have_stored = bool(self._sent_line or journal.progress.imported)
+        self._may_have_stored = bool(self._sent_line or self.journal.progress.imported)
         self._ttl_ms: int | None = None
         """The bucket's `ttl`, which is fetched when the first value needs it."""
         self._first_parts: dict[bytes, FirstPart] = {}
@@ -91,42 +84,42 @@ class Importer:
 
         Raises `Unavailable` if the cluster stays unavailable, and `CallerError` if a report cannot be written.
         """
-        progress, rows = self._journal.progress, iter(self._rows)
-        self._rows.seek(progress.offset, progress.line)
+        progress, rows = self.journal.progress, iter(self.rows)
+        self.rows.seek(progress.offset, progress.line)
         is_refused = False
         try:
             while batch := self._next_batch(rows):
                 if progress.line >= progress.sent_line:
                     progress.sent_ms = int(time.time() * 1000)
-                progress.sent_line = max(progress.sent_line, self._rows.line)
-                self._journal.save()
+                progress.sent_line = max(progress.sent_line, self.rows.line)
+                self.journal.save()
                 timed = await self._with_bucket_ttl(batch)
-                rejected = await self._store(timed if self._in_bulk is None else await self._in_bulk(timed))
+                rejected = await self._store(timed if self.in_bulk is None else await self.in_bulk(timed))
                 if rejected:
-                    self._journal.reject(rejected)
+                    self.journal.reject(rejected)
                 progress.imported += len(batch) - len(rejected)
-                progress.offset, progress.line = self._rows.offset, self._rows.line
+                progress.offset, progress.line = self.rows.offset, self.rows.line
                 if last := next((row for row in reversed(batch) if isinstance(row, Row)), None):
                     progress.first_part = self._first_parts.get(last.key)
-                self._on_progress(progress)
+                self.on_progress(progress)
         except CallerError:
             is_refused = True
             raise
         finally:
             if is_refused and not self._may_have_stored:
                 # Nothing was imported, and a leftover journal would block the corrected command.
-                self._journal.discard()
+                self.journal.discard()
             else:
-                self._journal.save()
+                self.journal.save()
 
     def _next_batch(self, rows: Iterator[Row | Rejected]) -> list[Row | Rejected]:
         batch: list[Row | Rejected] = []
-        begin = self._rows.offset
-        for row in islice(rows, self._concurrency * BATCH_ROWS_PER_REQUEST):
+        begin = self.rows.offset
+        for row in islice(rows, self.concurrency * BATCH_ROWS_PER_REQUEST):
             batch.append(row)
             # Rows that an earlier run may have sent get their own batch, because all rows of a batch share one
             # `sent_ms`.
-            if self._rows.offset - begin > BATCH_BYTES_MAX or self._rows.line == self._sent_line:
+            if self.rows.offset - begin > BATCH_BYTES_MAX or self.rows.line == self._sent_line:
                 break
         return batch
 
@@ -135,11 +128,11 @@ class Importer:
         if not any(map(_depends_on_ttl, batch)):
             return batch
         if self._ttl_ms is None:
-            self._ttl_ms = await self._patience.call(self._sink.ttl_ms)
+            self._ttl_ms = await self.patience.call(self.sink.ttl_ms)
         if not self._ttl_ms:
             self.lacks_ttl |= any(one.by_bucket for row in batch if isinstance(row, Row) for one in row.values)
             return batch
-        times = self._ttl_ms, self._journal.progress.sent_ms, int(time.time() * 1000)
+        times = self._ttl_ms, self.journal.progress.sent_ms, int(time.time() * 1000)
         return [replace(row, values=renewed(row.values, *times)) if isinstance(row, Row) else row for row in batch]
 
     async def _store(self, batch: list[Row | Rejected]) -> list[Rejected]:
@@ -151,11 +144,11 @@ class Importer:
                 rejected.append(row)
             else:
                 by_key.setdefault(row.key, []).append(row)
-        keys, first = iter(by_key.values()), self._journal.progress.first_part
+        keys, first = iter(by_key.values()), self.journal.progress.first_part
         self._first_parts = {first.key: first} if first else {}
         try:
             async with asyncio.TaskGroup() as group:
-                for _ in range(min(self._concurrency, len(by_key))):
+                for _ in range(min(self.concurrency, len(by_key))):
                     group.create_task(self._store_last(keys, rejected))
         except ExceptionGroup as problems:
             raise problems.exceptions[0] from None
@@ -191,10 +184,10 @@ class Importer:
         """Describe `row` as the first part of a collection. `result` is its put's context, or the error that rejected
         it."""
         is_rejected, context = (False, result) if isinstance(result, str) else (True, "")
-        return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self._journal.progress.sent_ms, context)
+        return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self.journal.progress.sent_ms, context)
 
     async def _put_first(self, row: Row) -> str:
-        if len(row.values) == 1 and row.values[0].content_type.startswith(_COLLECTION_TYPES):
+        if len(row.values) == 1 and row.values[0].content_type.startswith(COLLECTION_TYPES):
             context = await self._put_part(row, self._begun_by(row))
             has_ended = b'"expires_at_ms"' in row.values[0].data and await self._is_gone(row.key)
             return _FIELDS_EXPIRED if has_ended else context
@@ -231,7 +224,7 @@ class Importer:
         divided = halves(value) if len(value.data) > VALUE_BYTES_MAX_DEFAULT else None
         if divided is None:
             try:
-                return await self._put_value(row, value, operation_id(self._journal.progress.run, row.line), context)
+                return await self._put_value(row, value, operation_id(self.journal.progress.run, row.line), context)
             # The node may refuse the size, because its limit can be lower than the default.
             except CallerError as error:
                 if _TOO_LARGE not in str(error) or (divided := halves(value)) is None:
@@ -241,7 +234,7 @@ class Importer:
         return after
 
     async def _put(self, row: Row) -> None:
-        now_ms, progress = time.time() * 1000, self._journal.progress
+        now_ms, progress = time.time() * 1000, self.journal.progress
         context = "" if len(row.values) > 1 else None
         may_have_ended = False
         for index, value in enumerate(row.values):
@@ -256,7 +249,7 @@ class Importer:
                 may_have_ended = time.time() * 1000 >= progress.sent_ms + self._ttl_ms
 
     async def _is_gone(self, key: bytes) -> bool:
-        return not await self._patience.call(partial(self._sink.exists, key))
+        return not await self.patience.call(partial(self.sink.exists, key))
 
     async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
         # After an interruption, the first new part of a collection is also treated as a retry, to get the same checks.
@@ -267,7 +260,7 @@ class Importer:
             now_ms = time.time() * 1000
             age_ms = max(1.0, now_ms - sent_ms) if sent_ms else 0
             try:
-                return await self._sink.put(row.key, value, operation, context, age_ms)
+                return await self.sink.put(row.key, value, operation, context, age_ms)
             except OutcomeUnknown as error:
                 self._may_have_stored = True
                 if NOT_CONTINUED in str(error):
@@ -277,7 +270,7 @@ class Importer:
                 sent_ms = sent_ms or now_ms
                 raise
 
-        after = await self._patience.call(attempt)
+        after = await self.patience.call(attempt)
         self._may_have_stored = True
         if after is None:
             raise _InDoubt(IN_DOUBT)

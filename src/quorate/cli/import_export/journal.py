@@ -12,6 +12,7 @@ import os
 import secrets
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -68,12 +69,12 @@ class Progress(msgspec.Struct):
     """The first part of the last key before `offset`, whose collection the next rows may continue."""
 
 
+@dataclass
 class Journal:
-    def __init__(self, path: Path, rejects_path: Path, progress: Progress) -> None:
-        self.path = path
-        self.rejects_path = rejects_path
-        self.progress = progress
-        self.is_discarded = False
+    path: Path
+    rejects_path: Path
+    progress: Progress
+    is_discarded: bool = False
 
     @classmethod
     def open(
@@ -166,11 +167,11 @@ class Settings(NamedTuple):
     journal_path: Path | None
     rejects_path: Path | None
 
-    def beside(self, file: Path) -> Settings:
-        """Return these settings with the default paths of the journal and the report, which are named after `file`."""
-        return self._replace(
-            journal_path=self.journal_path or file.with_name(file.name + ".quorate-import"),
-            rejects_path=self.rejects_path or file.with_name(file.name + ".rejects.jsonl"),
+    def files_beside(self, file: Path) -> tuple[Path, Path]:
+        """Return the paths of the journal and the report. By default, they are named after `file`."""
+        return (
+            self.journal_path or file.with_name(file.name + ".quorate-import"),
+            self.rejects_path or file.with_name(file.name + ".rejects.jsonl"),
         )
 
 

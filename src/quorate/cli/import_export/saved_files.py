@@ -28,7 +28,7 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.saved_text import encoding_of
-from quorate.cli.common.options import F
+from quorate.cli.common.options import F, stacked
 from quorate.cli.import_export import dynamodb_export
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, EXPORT_ROW_BYTES_MAX, ROW_BYTES_MAX, is_csv
@@ -65,19 +65,17 @@ def layout_options(function: F) -> F:
     def command(*arguments: Any, **options: Any) -> Any:
         return function(*arguments, layout=Layout(*[options.pop(name) for name in Layout._fields]), **options)
 
-    found: Any = command
-    for option in (
+    options = stacked(
+        click.option("--encoding", callback=_encoding, help="Such as windows-1252.  [default: UTF-8 or UTF-16]"),
+        click.option("--delimiter", callback=_delimiter, help="CSV delimiter, or `tab`.  [default: detected]"),
+        click.option("--header-line", type=click.IntRange(min=1), help="Line of the CSV header.  [default: detected]"),
         click.option(
             "--trim/--no-trim",
             default=True,
             help="If CSV column names have spaces around them, remove these, also from the values.  [default: trim]",
         ),
-        click.option("--header-line", type=click.IntRange(min=1), help="Line of the CSV header.  [default: detected]"),
-        click.option("--delimiter", callback=_delimiter, help="CSV delimiter, or `tab`.  [default: detected]"),
-        click.option("--encoding", callback=_encoding, help="Such as windows-1252.  [default: UTF-8 or UTF-16]"),
-    ):
-        found = option(found)
-    return cast(F, found)
+    )
+    return cast(F, options(command))
 
 
 def _delimiter(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
@@ -152,7 +150,7 @@ def _converted(path: Path, file: BinaryIO, layout: Layout, stack: ExitStack) -> 
     if is_csv(path, file, layout) or not (mark := _json_start(file)):
         return file
     try:
-        return through(partial(write_lines, row_bytes_max=ROW_BYTES_MAX))
+        return through(write_lines)
     except CallerError:
         if mark == b"[" and not _continues_as_lines(file):
             raise
@@ -227,12 +225,12 @@ def _continues_as_lines(file: BinaryIO) -> bool:
     return all([_is_object(file.readline(_CHUNK_BYTES)) for _ in range(3)][1:])
 
 
-def write_lines(source: BinaryIO, out: BinaryIO, row_bytes_max: int) -> None:
+def write_lines(source: BinaryIO, out: BinaryIO) -> None:
     """Write a JSON array, or objects that span lines, as JSON Lines. Raises `CallerError` if `source` is not JSON.
 
     Numbers keep their digits. Each row keeps its line number where possible, for reports of rejected rows.
     """
-    text, written = _Text(source, row_bytes_max), 0
+    text, written = _Text(source), 0
 
     def copy_row() -> None:
         nonlocal written
@@ -257,9 +255,8 @@ def write_lines(source: BinaryIO, out: BinaryIO, row_bytes_max: int) -> None:
 class _Text:
     """A text buffer over a file, which grows until it holds one whole JSON value."""
 
-    def __init__(self, source: BinaryIO, size_max: int) -> None:
+    def __init__(self, source: BinaryIO) -> None:
         self._source = source
-        self._size_max = size_max
         self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
         self._text, self._at = "", 0
         self.line = 1
@@ -284,7 +281,7 @@ class _Text:
                 if self._at + size < len(self._text) or not self._read():
                     break
             except (json.JSONDecodeError, RecursionError) as error:
-                if len(self._text) - self._at > self._size_max or not self._read():
+                if len(self._text) - self._at > ROW_BYTES_MAX or not self._read():
                     cause = getattr(error, "msg", "it is nested too deeply")
                     raise CallerError(f"line {self.line}: the row of the JSON array is not valid: {cause}") from None
         value = self._text[self._at : self._at + size].encode("utf-8", "surrogateescape")

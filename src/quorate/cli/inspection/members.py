@@ -11,16 +11,13 @@ import click
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.inspection.problems import state_lines
 from quorate.cli.output import regions
-from quorate.cli.output.tables import (
-    coloured_state,
-    duration_text,
-    show_document,
-    show_line,
-    show_table,
-    shown,
-    table_of,
-)
+from quorate.cli.output.tables import coloured_state, duration_text, show_document, show_line, show_table
 
+_MEMBER_COLUMNS = ("side", "owns", "weight", "ring", "software", "zone", "host", "clients", "peers", "number")
+_CANDIDATE_COLUMNS = ("host", "zone", "weight", "clients", "peers")
+_RING_COLUMNS = ("zone", "host", "number", "id")
+_FIELDS = {"ring": "confirmed", "clients": "client_address", "peers": "peer_address"}
+"""The field that a column shows, unless it has the column's name."""
 _STAGES = {
     0: "new members have to connect first, and everything is as before",
     1: "writes go to the old and new replicas, reads to the old",
@@ -35,62 +32,41 @@ def members_command(cluster: Cluster, as_json: bool) -> None:
 
     "state" is the member's state as the node that answers sees it; "ring" is the ring version that the member uses.
     """
-    document = cluster.document("KV.MEMBERS")
-    show_document(document, as_json, _print)
+    show_document(cluster.document("KV.MEMBERS"), as_json, _print)
 
 
 def _print(document: dict[str, Any]) -> None:
     click.echo(f"ring version {document['ring_version']}")
     region = regions.column([*document["members"], *document["candidates"]])
-    table = table_of(
-        *("node", "state", *region, "side", "owns", "weight", "ring", "software", "zone", "host", "clients", "peers"),
-        "number",
-    )
+    members = sorted(document["members"], key=lambda member: member["state"] == "up")
     reasons: dict[tuple[str, str], list[str]] = {}
-    for member in sorted(document["members"], key=lambda member: member["state"] == "up"):
-        table.add_row(
-            member["name"],
-            coloured_state(member["state"]),
-            *regions.cell(member, region),
-            member["side"],
-            str(member["owns"]),
-            str(member["weight"]),
-            shown(member["confirmed"]),
-            shown(member["software"]),
-            shown(member["zone"]),
-            member["host"],
-            member["client_address"],
-            member["peer_address"],
-            str(member["number"]),
-        )
+    for member in members:
         if member["reason"]:
             reasons.setdefault((member["state"], member["reason"]), []).append(member["name"])
     for line in state_lines(reasons):
         show_line(line)
-    show_table(table, by_importance=True)
-    _print_candidates(document["candidates"], document["members"])
+    rows = [
+        (one["name"], coloured_state(one["state"]), *regions.cell(one, region), *_cells(one, _MEMBER_COLUMNS))
+        for one in members
+    ]
+    show_table(("node", "state", *region, *_MEMBER_COLUMNS), rows, by_importance=True)
+    if document["candidates"]:
+        click.echo("waiting for `quorate join NODE`:")
+        rows = [
+            (one["name"], *regions.cell(one, region), *_cells(one, _CANDIDATE_COLUMNS), _ago(one["heard_s_ago"]))
+            for one in document["candidates"]
+        ]
+        show_table(("node", *region, *_CANDIDATE_COLUMNS, "heard of"), rows, by_importance=True)
     if document["departed"]:
         click.echo(f"{len(document['departed'])} members have left for good; --json tells their ids")
 
 
-def _print_candidates(candidates: list[dict[str, Any]], members: list[dict[str, Any]]) -> None:
-    if not candidates:
-        return
-    click.echo("waiting for `quorate join NODE`:")
-    region = regions.column([*members, *candidates])
-    table = table_of("node", *region, "host", "zone", "weight", "clients", "peers", "heard of")
-    for candidate in candidates:
-        table.add_row(
-            candidate["name"],
-            *regions.cell(candidate, region),
-            candidate["host"],
-            shown(candidate["zone"]),
-            str(candidate["weight"]),
-            candidate["client_address"],
-            candidate["peer_address"],
-            f"{duration_text(candidate['heard_s_ago'])} ago",
-        )
-    show_table(table, by_importance=True)
+def _cells(node: dict[str, Any], columns: tuple[str, ...]) -> list[object]:
+    return [None if (value := node[_FIELDS.get(title, title)]) == "" else value for title in columns]
+
+
+def _ago(seconds: float) -> str:
+    return f"{duration_text(seconds)} ago"
 
 
 @click.command("ring", epilog="\b\nExample:\n  quorate ring --json | jq .owners")
@@ -118,9 +94,6 @@ def print_ring(ring: dict[str, Any]) -> None:
         show_line(f"plan {transition['plan']} is under way: {_STAGES.get(transition['stage'], 'an unknown stage')}")
     members = ring["members"]
     region = regions.column(members)
-    table = table_of(
-        "node", *region, "partitions", "share", "of its fair share", "weight", "zone", "host", "number", "id"
-    )
     owned = [
         Counter(number for owners in (side["owners"], *side.get("further", {}).values()) for number in owners)
         for side in (before, after)
@@ -129,23 +102,17 @@ def print_ring(ring: dict[str, Any]) -> None:
     partitions, total = len(after["owners"]), Counter[str]()
     for member in after["members"]:
         total[member.get("region", "")] += member["weight"]
+    rows = []
     for member in members:
         number = member["number"]
         tokens = owned[1][number]
         fair = partitions * weights[1].get(number, 0) / max(1, total[member.get("region", "")])
-        table.add_row(
-            member["name"],
-            *regions.cell(member, region),
-            _changed(owned[0][number], tokens),
-            f"{tokens / partitions:.1%}",
-            f"{tokens / fair:.1%}" if fair else "–",
-            _changed(weights[0].get(number), weights[1].get(number)),
-            member["zone"] or "–",
-            member["host"],
-            str(number),
-            member["id"],
-        )
-    show_table(table, by_importance=True)
+        of_fair = f"{tokens / fair:.1%}" if fair else None
+        shares = _changed(owned[0][number], tokens), f"{tokens / partitions:.1%}", of_fair
+        weight = _changed(weights[0].get(number), weights[1].get(number))
+        rows.append((member["name"], *regions.cell(member, region), *shares, weight, *_cells(member, _RING_COLUMNS)))
+    titles = ("node", *region, "partitions", "share", "of its fair share", "weight", *_RING_COLUMNS)
+    show_table(titles, rows, by_importance=True)
 
 
 def _changed(before: int | None, after: int | None) -> str:

@@ -14,7 +14,7 @@ import click
 from quorate.cli.common.options import bucket_bytes
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.regions import arrivals_text
-from quorate.cli.output.tables import show_document, show_table, table_of
+from quorate.cli.output.tables import show_document, show_table
 from quorate.node.membership.regions import shown_region
 
 SHOWN_MS = (0.0, 1.0, 10.0, 100.0)
@@ -84,10 +84,8 @@ def print_staleness(document: dict[str, Any]) -> None:
             click.echo(f"of other r and w: {document['reason']}")
         return
     times = [f"{after_ms:g} ms" if after_ms else "at once" for after_ms in SHOWN_MS]
-    table = table_of("r", "w", *times, "99.9% within", "gets wait", "puts wait")
-    for cell in document["configurations"]:
-        table.add_row(*_row(document, cell))
-    show_table(table)
+    rows = [_row(document, cell) for cell in document["configurations"]]
+    show_table(("r", "w", *times, "99.9% within", "gets wait", "puts wait"), rows)
     click.echo("* as it is now; certain: r + w > n, for as long as no fallback replaces a replica")
     click.echo("what gets and puts wait for other replicas: p50 / p99 / p99.9 in ms")
 
@@ -99,12 +97,7 @@ def _row(document: dict[str, Any], cell: dict[str, Any]) -> list[str]:
     else:
         fresh = [_share_at(document, cell, after_ms) for after_ms in SHOWN_MS]
         fresh.append(f"{cell['fresh_within_ms']['p999']:.3g} ms")
-    return [
-        f"{cell['r']}{mark}",
-        str(cell["w"]),
-        *fresh,
-        *(_waits(cell[of]) for of in ("read_wait_ms", "write_wait_ms")),
-    ]
+    return [f"{cell['r']}{mark}", cell["w"], *fresh, _waits(cell["read_wait_ms"]), _waits(cell["write_wait_ms"])]
 
 
 def _waits(found: dict[str, float] | None) -> str:

@@ -1,9 +1,9 @@
-"""`status` and `where`: the state of the cluster and the replicas of a key, as one node sees them."""
+"""`status`, `where` and `hints`: the state of the cluster, the replicas of a key, and the writes that wait for them."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from rich.text import Text
@@ -18,12 +18,10 @@ from quorate.cli.membership.transfers import plan_text
 from quorate.cli.output.hosts import addresses_text
 from quorate.cli.output.json_values import iso_time
 from quorate.cli.output.regions import cell, column, print_regions
-from quorate.cli.output.tables import coloured_state, duration_text, show_document, show_line, show_table, table_of
+from quorate.cli.output.tables import coloured_state, duration_text, show_document, show_line, show_table, size_text
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.node.membership.workers import by_host
-
-if TYPE_CHECKING:
-    from rich.table import Table
+from quorate.node.reports.documents import hints_document
 
 PROBLEMS_SHOWN_MAX = 20
 Document = dict[str, Any]
@@ -87,10 +85,8 @@ def print_replicas(document: dict[str, Any]) -> None:
     click.echo(f"preference list: {', '.join(document['preference_list'])}")
     click.echo(f"fallbacks, in this order: {', '.join(document['fallbacks']) or 'none'}")
     region = column(document["replicas"])
-    table = table_of("node", *region, "state", "digest", "version", "value", "type", "written", "clock")
-    for replica in document["replicas"]:
-        _add_replica(table, replica, region)
-    show_table(table)
+    rows = [row for replica in document["replicas"] for row in _replica_rows(replica, region)]
+    show_table(("node", *region, "state", "digest", "version", "value", "type", "written", "clock"), rows)
     digests = {replica.get("digest") for replica in document["replicas"] if "digest" in replica}
     if len(digests) > 1:
         click.echo("The replicas differ. The next read of the key, or anti-entropy, repairs them.")
@@ -111,10 +107,8 @@ def _print_status(document: dict[str, Any], each: bool) -> None:
         show_line(warning_text(warning), mark="warning: ")
     reports = {member["name"]: member["report"] for member in members}
     opinions = reports[seen_by].get("peers", {})
-    table = table_of(*COLUMNS)
-    for name, workers in sorted(hosts_of(members, each), key=lambda host: is_healthy(host[1], opinions)):
-        table.add_row(*status_row(name, workers, opinions, document["partitions"]))
-    show_table(table, by_importance=True)
+    hosts = sorted(hosts_of(members, each), key=lambda host: is_healthy(host[1], opinions))
+    show_table(COLUMNS, [status_row(*host, opinions, document["partitions"]) for host in hosts], by_importance=True)
     if led := {
         name: len(one["groups"]["leading"]) for name, one in reports.items() if one.get("groups", {}).get("leading")
     }:
@@ -142,14 +136,12 @@ def _versions_in_use(document: dict[str, Any]) -> str:
     return "; " + "; ".join(f"version {version} on {names_text(names)}" for version, names in running.items())
 
 
-def _add_replica(table: Table, replica: dict[str, Any], region: tuple[str, ...]) -> None:
+def _replica_rows(replica: dict[str, Any], region: tuple[str, ...]) -> list[tuple[object, ...]]:
     clock = ", ".join(f"{actor}:{counter}" for actor, counter in replica.get("clock", {}).items())
     first = (replica["node"], *cell(replica, region), replica["state"], replica.get("digest", "–"))
     held = [*map(_sibling_cells, replica.get("siblings", [])), *map(_typed_cells, replica.get("cells", []))]
-    for index, (dot, value, kind, written) in enumerate(held or [("–",) * 4]):
-        table.add_row(
-            *(("",) * len(first) if index else first), dot, value, kind, written, "" if index else clock or "–"
-        )
+    one, *others = held or [("–",) * 4]
+    return [(*first, *one, clock or "–"), *((*[""] * len(first), *other, "") for other in others)]
 
 
 def _sibling_cells(sibling: dict[str, Any]) -> tuple[str, str, str, str]:
@@ -268,3 +260,32 @@ def _compared(found: list[Document]) -> str:
     if None in oldest:
         return f"{sum(one['compared'] for one in found)} of {sum(one['partitions'] for one in found)}"
     return f"all within {duration_text(max(oldest))}"
+
+
+@click.command("hints", epilog="\b\nExamples:\n  quorate hints\n  quorate hints --json | jq .hints")
+@node_options
+def hints_command(cluster: Cluster, as_json: bool) -> None:
+    """Show hints: writes that nodes store for others that are unreachable.
+
+    Hints are delivered automatically when the node is back. In --json, `hints` and `bytes` are totals, `nodes` has the
+    hints on each node (null if it did not answer), and `homes` has the hints for each replica.
+    """
+    # A node that does not respond is shown as unknown, not as having no hints.
+    show_document(hints_document(cluster.document("KV.STATUS")), as_json, _print_hints)
+
+
+def _print_hints(document: dict[str, Any]) -> None:
+    rows: list[tuple[object, ...]] = []
+    for name, kept in document["nodes"].items():
+        if kept is None:
+            rows.append((name, "no answer", "?", "?", "?"))
+            continue
+        share = f"{kept['bytes'] / kept['bytes_max']:.1%} of {size_text(kept['bytes_max'])}"
+        if not kept["homes"]:
+            rows.append((name, "none", 0, size_text(0), share))
+        for at, (replica, count) in enumerate(kept["homes"].items()):
+            rows.append(("" if at else name, replica, count["hints"], size_text(count["bytes"]), "" if at else share))
+    show_table(("node", "for replica", "hints", "size", "of its limit"), rows)
+    if document["hints"]:
+        each = ", ".join(f"{replica} {count['hints']}" for replica, count in document["homes"].items())
+        click.echo(f"{document['hints']} hints wait for their replicas: {each}")

@@ -11,7 +11,7 @@ from quorate.base.plain_text import printable_line
 from quorate.cli.common.options import Duration
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.output.tables import show_document, show_line, show_table, size_text, table_of
+from quorate.cli.output.tables import show_document, show_line, show_table, size_text
 from quorate.node.reports.activity import TOP_MAX
 
 COMMAND_CHARACTERS_MAX: Final = 100
@@ -67,10 +67,7 @@ def _print(document: dict[str, Any]) -> None:
 def _list(title: str, columns: tuple[str, ...], rows: list[Any]) -> None:
     click.secho(title if rows else f"{title}: none\n", bold=True)
     if rows:
-        table = table_of(*columns)
-        for row in rows:
-            table.add_row(*map(printable_line, row))
-        show_table(table)
+        show_table(columns, [list(map(printable_line, row)) for row in rows])
 
 
 def _command(arguments: list[str]) -> str:

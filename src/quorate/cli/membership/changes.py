@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable
+from operator import itemgetter
 from typing import Any
 
 import click
@@ -32,7 +33,7 @@ from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import is_granted, plan_text, print_transfers, summary_text, watch_plan
-from quorate.cli.output.tables import show_document, show_line, show_table, size_text, table_of
+from quorate.cli.output.tables import show_document, show_line, show_table, size_text
 from quorate.node.store import FIXED_REGION, NO_REMEDY, Remedy
 
 PLANS_MAX = 20
@@ -166,8 +167,8 @@ def abort_command(cluster: Cluster, as_json: bool) -> None:
     change is complete, and undo it with the opposite change.
     """
     with ClusterLink(*cluster) as link:
-        before = link.ask("KV.TRANSFERS")
-        document = link.ask("KV.ABORT", write=True)
+        before = link.document("KV.TRANSFERS")
+        document = link.document("KV.ABORT", write=True)
     if as_json:
         click.echo(json.dumps(document, indent=1))
         return
@@ -309,25 +310,15 @@ def print_plan(plan: dict[str, Any], what: str) -> None:
 
 
 def _print_members(members: list[dict[str, Any]]) -> None:
-    table = table_of("node", "weight", "owns before", "after", "of all", "copies before", "after")
     owned = max(1, sum(member["owns_after"] for member in members))
-    for member in members:
-        table.add_row(
-            member["name"],
-            str(member["weight"]),
-            str(member["owns_before"]),
-            str(member["owns_after"]),
-            f"{member['owns_after'] / owned:.1%}",
-            str(member["copies_before"]),
-            str(member["copies_after"]),
-        )
-    show_table(table)
+    first = itemgetter("name", "weight", "owns_before", "owns_after")
+    copies = itemgetter("copies_before", "copies_after")
+    rows = [(*first(member), f"{member['owns_after'] / owned:.1%}", *copies(member)) for member in members]
+    show_table(("node", "weight", "owns before", "after", "of all", "copies before", "after"), rows)
 
 
 def _print_flows(flows: list[dict[str, Any]]) -> None:
-    table = table_of("from", "to", "partitions")
-    for flow in flows[:FLOWS_SHOWN_MAX]:
-        table.add_row(flow["from"], flow["to"], str(flow["partitions"]))
-    show_table(table)
+    titles = ("from", "to", "partitions")
+    show_table(titles, map(itemgetter(*titles), flows[:FLOWS_SHOWN_MAX]))
     if len(flows) > FLOWS_SHOWN_MAX:
         click.echo(f"and {len(flows) - FLOWS_SHOWN_MAX} more; --plan-only --json shows all")

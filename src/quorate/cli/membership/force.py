@@ -66,13 +66,13 @@ def force_command(
     remedy = Remedy(delete_buckets, accept_partial_transactions)
     chosen = () if remedy == NO_REMEDY else ("REMEDY", json.dumps(msgspec.to_builtins(remedy)))
     with ClusterLink(*cluster) as link:
-        members = link.ask("KV.MEMBERS")["members"]
-        ring = link.ask("KV.RING")
+        members = link.document("KV.MEMBERS")["members"]
+        ring = link.document("KV.RING")
         staying = _staying(members, lost)
         if not yes:
             _ask(ring["cluster_id"], lost, staying, _preview(link, lost, chosen))
         insisting = ("RUNNING",) if even_if_running else ()
-        document = link.ask("KV.FORCE", json.dumps(list(lost)), *insisting, *chosen, write=True)
+        document = link.document("KV.FORCE", json.dumps(list(lost)), *insisting, *chosen, write=True)
     if as_json:
         click.echo(json.dumps(document, indent=1))
     else:
@@ -100,7 +100,7 @@ def _staying(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
 
 def _preview(link: ClusterLink, lost: tuple[str, ...], remedy: tuple[str, ...]) -> list[str]:
     """Return the warnings that forcing would cause, without forcing. Raises `CallerError` if it is not possible."""
-    cost = link.ask("KV.FORCE", json.dumps(list(lost)), "PREVIEW", *remedy)
+    cost = link.document("KV.FORCE", json.dumps(list(lost)), "PREVIEW", *remedy)
     if cost.get("blocked"):
         raise CallerError(f"nothing was changed: {cost['blocked'][0]}")
     return list(cost["warnings"])

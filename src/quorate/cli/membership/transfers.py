@@ -15,16 +15,7 @@ import click
 from quorate.base.plain_text import printable_line
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.output.tables import (
-    duration_text,
-    progress_bar,
-    show_document,
-    show_line,
-    show_table,
-    shown,
-    size_text,
-    table_of,
-)
+from quorate.cli.output.tables import duration_text, progress_bar, show_document, show_line, show_table, size_text
 from quorate.node.membership.workers import split_worker_name
 
 WAITS_SHOWN_MAX = 20
@@ -48,7 +39,7 @@ def transfers_command(watch: bool, cluster: Cluster, as_json: bool) -> None:
     With --watch, --json prints one result, when the change has ended.
     """
     with ClusterLink(*cluster) as link:
-        document = link.ask("KV.TRANSFERS")
+        document = link.document("KV.TRANSFERS")
         if watch and document["plan"] is not None:
             document = watch_plan(link, document)
     show_document(document, as_json, print_transfers)
@@ -97,10 +88,9 @@ def print_transfers(document: dict[str, Any]) -> None:
     show_line(stage_text(document))
     for obstacle in document.get("blocked", []):
         show_line(obstacle)
-    table = table_of("node", "filled", "partitions left", "time left", "rate", "received", "ring version")
-    for member in sorted(document["members"], key=lambda member: member["filled"] is not False):
-        table.add_row(*_row(member))
-    show_table(table, by_importance=True)
+    members = sorted(document["members"], key=lambda member: member["filled"] is not False)
+    titles = ("node", "filled", "partitions left", "time left", "rate", "received", "ring version")
+    show_table(titles, map(_row, members), by_importance=True)
     waits = waits_of(document)
     for wait in waits[:WAITS_SHOWN_MAX]:
         show_line(f"waiting: {wait}" if wait in document["waiting"] else wait)
@@ -108,8 +98,8 @@ def print_transfers(document: dict[str, Any]) -> None:
         click.echo(f"and {len(waits) - WAITS_SHOWN_MAX} more; --json shows all")
 
 
-def _row(member: dict[str, Any]) -> list[str]:
-    name, version = member["name"], shown(member["confirmed"])
+def _row(member: dict[str, Any]) -> list[object]:
+    name, version = member["name"], member["confirmed"]
     if member["filled"] is None:
         return [name, "need not be", *("–",) * 4, version]
     received = f"{member['received_records']} records, {size_text(member['received_bytes'])}"

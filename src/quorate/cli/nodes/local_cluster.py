@@ -15,7 +15,6 @@ import asyncio
 import os
 import socket
 import sys
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +26,7 @@ from quorate.base.limits import WORKERS_MAX
 from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
 from quorate.cli.common.options import Duration, LocalPath, cluster_password_option, new_cluster_options
-from quorate.cli.nodes.supervisor import Child, NodeSpec, RunOptions, Supervisor, program_name
+from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.net.address import join_address, split_address
@@ -42,7 +41,7 @@ from quorate.server.cluster.cluster_file import (
 from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.configuration import EngineName, NodeConfiguration, check_grace, check_partitions
 from quorate.server.directory.data_directory import WORKERS_FILE, close_to_others, keep_private, new_id, refuse_newer
-from quorate.server.network.client_ports import bind
+from quorate.server.network.client_ports import check_free
 from quorate.server.settings.addresses import LOOPBACK
 
 NODES_DEFAULT = 3
@@ -105,14 +104,11 @@ def plan_cluster(
     Raises `StartupError` if the options contradict the existing cluster, or the ports of a new one are in use.
     """
     refuse_newer(path)
+    start = f"quorate start --data {shell_word(path)}"
     if (path / "identity.json").exists():
-        raise StartupError(
-            f"{path} is the data directory of one node; start it with: quorate start --data {shell_word(path)}"
-        )
+        raise StartupError(f"{path} is the data directory of one node; start it with: {start}")
     if (path / WORKERS_FILE).exists():
-        raise StartupError(
-            f"{path} holds the workers of one host; start them with: quorate start --data {shell_word(path)}"
-        )
+        raise StartupError(f"{path} holds the workers of one host; start them with: {start}")
     cluster_path = path / "cluster.json"
     known = read_cluster_file(cluster_path)
     if known is None:
@@ -132,7 +128,12 @@ def plan_cluster(
         "--grace": (grace_s, known.grace_s),
         "--conflicts": (conflicts, known.conflicts or "siblings"),
     }
-    _refuse_changes(path, has)
+    for option, (asked, is_now) in has.items():
+        if asked is not None and asked != is_now:
+            raise StartupError(
+                f"the cluster in {os.path.relpath(path)} was created with {option} {is_now}, which cannot be changed "
+                f"here: leave {option} out to resume it, or give another --data for a new cluster"
+            )
     if as_redis and not known.as_redis:
         raise StartupError(f"the cluster in {path} was created without --as-redis. Leave it out, or use another --data")
     if password is not None and password != known.password:
@@ -152,9 +153,7 @@ def _create(members: list[Member], **options: Any) -> ClusterFile:
     if options["grace_s"] is not None:
         check_grace(options["grace_s"])
     for member in members:
-        bind(member.client_address, "client").close()
-        bind(member.http_address, "HTTP client").close()
-        bind(member.peer_address, "peer").close()
+        check_free({"client": member.client_address, "http": member.http_address, "peer": member.peer_address})
     return found_cluster(new_id(), members, NodeConfiguration(**{name: one for name, one in options.items() if one}))
 
 
@@ -202,16 +201,6 @@ def _ring_version(cluster_path: Path) -> int:
     return 0 if cluster is None else cluster.ring.version
 
 
-def _refuse_changes(path: Path, has: Mapping[str, tuple[object, object]]) -> None:
-    """Refuse options that contradict the existing cluster. `has` maps each to its requested and its current value."""
-    for option, (asked, is_now) in has.items():
-        if asked is not None and asked != is_now:
-            raise StartupError(
-                f"the cluster in {os.path.relpath(path)} was created with {option} {is_now}, which cannot be changed "
-                f"here: leave {option} out to resume it, or give another --data for a new cluster"
-            )
-
-
 @click.command(
     "up",
     epilog="\b\nExamples:\n  quorate up\n  quorate up --as-redis\n"
@@ -252,14 +241,13 @@ def up_command(data: Path, as_json: bool, **layout: Any) -> int:
     plan = plan_cluster(data, **layout)
     close_to_others(plan.path)
     environment = {name: value for name, value in os.environ.items() if name not in _KEPT_FROM_NODES}
-    options = RunOptions("node", environment, as_events=as_json, controlled=True)
 
     def serves(children: list[Child]) -> None:
         mark_served(plan.cluster_path)
         if not as_json:
             _announce(plan, children)
 
-    return asyncio.run(Supervisor(plan.specs(), options, serves).run())
+    return asyncio.run(Supervisor(plan.specs(), "node", environment, serves, as_events=as_json, controlled=True).run())
 
 
 def _announce(plan: LocalCluster, children: list[Child]) -> None:

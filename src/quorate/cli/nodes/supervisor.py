@@ -18,6 +18,7 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -49,18 +50,6 @@ class NodeSpec(msgspec.Struct, frozen=True):
     """The shell command that the user can run to restart the node."""
 
 
-class RunOptions(msgspec.Struct, frozen=True):
-    what: str
-    """The word for one process in messages: "node" or "worker"."""
-    environment: Mapping[str, str]
-    as_events: bool
-    """If true, events are printed on stdout as JSON lines for programs."""
-    log_format: str = "text"
-    """The format of log lines on stderr: `text`, prefixed with the node's name, or `json`."""
-    controlled: bool = False
-    """If true, clients may ask a node to have the supervisor pause, kill or start other nodes."""
-
-
 class Child:
     def __init__(self, spec: NodeSpec, process: asyncio.subprocess.Process, prefix: str) -> None:
         self.spec = spec
@@ -79,6 +68,7 @@ class Child:
         """True if the process was killed on request."""
 
 
+@dataclass
 class Supervisor:
     """Starts `specs`, relays their output, and stops them.
 
@@ -86,22 +76,25 @@ class Supervisor:
     started and some are waiting to join. Both print for people; programs read the events.
     """
 
-    def __init__(
-        self,
-        specs: Sequence[NodeSpec],
-        options: RunOptions,
-        announce: Callable[[list[Child]], None],
-        announce_waiting: Callable[[list[Child]], None] = lambda children: None,
-    ) -> None:
-        self._specs = specs
-        self._options = options
-        self._announce = announce
-        self._announce_waiting = announce_waiting
+    specs: Sequence[NodeSpec]
+    what: str
+    """The word for one process in messages: "node" or "worker"."""
+    environment: Mapping[str, str]
+    announce: Callable[[list[Child]], None]
+    announce_waiting: Callable[[list[Child]], None] = lambda children: None
+    as_events: bool = True
+    """If true, events are printed on stdout as JSON lines for programs."""
+    log_format: str = "text"
+    """The format of log lines on stderr: `text`, prefixed with the node's name, or `json`."""
+    controlled: bool = False
+    """If true, clients may ask a node to have the supervisor pause, kill or start other nodes."""
+
+    def __post_init__(self) -> None:
         self._children: dict[str, Child] = {}
         self._changed = asyncio.Event()
         self._stop_requests = 0
         self._group: asyncio.TaskGroup
-        self._control = Control(lambda: self._children, self._start_again, lambda text: self._say(text, "yellow"))
+        self._control = Control(self._children, self._start_again, lambda text: self._say(text, "yellow"))
 
     async def run(self) -> int:
         """Returns the exit code: 0 if the nodes ran until they were stopped, or all have left their cluster."""
@@ -121,15 +114,15 @@ class Supervisor:
                 if not announced and self._connected():
                     announced = True
                     self._event("ready", nodes={child.spec.name: child.listen["client"] for child in self._living()})
-                    self._announce(self._living())
+                    self.announce(self._living())
                 if not announced_waiting and self._waiting():
                     announced_waiting = True
-                    self._announce_waiting(self._waiting())
+                    self.announce_waiting(self._waiting())
             return await self._stop()
 
     def nodes_to_start(self) -> list[NodeSpec]:
         staying = []
-        for spec in self._specs:
+        for spec in self.specs:
             retired = read_retirement(spec.data_path)
             if retired is None:
                 staying.append(spec)
@@ -157,21 +150,21 @@ class Supervisor:
     async def _start(self, spec: NodeSpec) -> None:
         process = await asyncio.create_subprocess_exec(
             *spec.command,
-            *(["--supervised"] if self._options.controlled else []),
+            *(["--supervised"] if self.controlled else []),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             limit=LINE_BYTES_MAX,
             process_group=0,
-            env=self._options.environment,
+            env=self.environment,
         )
         child = self._children[spec.name] = Child(spec, process, self._prefix(spec))
         self._group.create_task(self._follow(child))
 
     def _prefix(self, spec: NodeSpec) -> str:
-        if self._options.log_format == "json":
+        if self.log_format == "json":
             return ""
-        colour = _COLOURS[self._specs.index(spec) % len(_COLOURS)]
+        colour = _COLOURS[self.specs.index(spec) % len(_COLOURS)]
         return (click.style(f"{spec.name} │", fg=colour) if _coloured() else f"{spec.name} │") + " "
 
     async def _start_again(self, name: str) -> None:
@@ -224,7 +217,7 @@ class Supervisor:
         if child.killed:
             self._say(f"{name} ended ({describe_exit(code)}), as was asked.", "yellow")
             return
-        left = ", ".join(other.spec.name for other in self._living()) or f"no {self._options.what}"
+        left = ", ".join(other.spec.name for other in self._living()) or f"no {self.what}"
         self._say(f"{name} ended ({describe_exit(code)}) and is not restarted; {left} still running.", "red")
         self._say(f"Bring it back with: {child.spec.restart_command}", "red")
 
@@ -232,7 +225,7 @@ class Supervisor:
         self._stop_requests += 1
         self._changed.set()
         if self._stop_requests == 2:
-            self._say(f"Killing the {self._options.what}s. Nothing that was acknowledged is lost.", "red")
+            self._say(f"Killing the {self.what}s. Nothing that was acknowledged is lost.", "red")
             self._kill()
 
     def _on_hangup(self, terminal_closed: bool) -> None:
@@ -249,9 +242,9 @@ class Supervisor:
             left_cluster = [child for child in self._children.values() if read_retirement(child.spec.data_path)]
             if self._children and len(left_cluster) == len(self._children):
                 return OK
-            self._say(f"No {self._options.what} is left.", "red")
+            self._say(f"No {self.what} is left.", "red")
             return ERROR
-        self._say(f"Stopping the {self._options.what}s; Ctrl-C again kills them.", "yellow")
+        self._say(f"Stopping the {self.what}s; Ctrl-C again kills them.", "yellow")
         for child in self._living():
             child.process.send_signal(signal.SIGTERM)
             if child.paused:
@@ -280,7 +273,7 @@ class Supervisor:
             child.process.kill()
 
     def _say(self, text: str, colour: str) -> None:
-        if self._options.log_format == "json":
+        if self.log_format == "json":
             moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             level = "error" if colour == "red" else "info"
             text = json.dumps({"time": moment, "level": level, "logger": "quorate.cli.supervisor", "message": text})
@@ -289,7 +282,7 @@ class Supervisor:
         _write(STDERR, text)
 
     def _event(self, event: str, **fields: Any) -> None:
-        if self._options.as_events:
+        if self.as_events:
             _write(STDOUT, json.dumps({"event": event, **fields}))
 
 
@@ -350,6 +343,7 @@ def program_name() -> str:
     return str(started_as) if near.startswith("..") else near
 
 
+@dataclass
 class Control:
     """Injects the faults that clients request through a node of `quorate up` (`node.reports.local_control`).
 
@@ -357,15 +351,9 @@ class Control:
     outside would need special privileges.
     """
 
-    def __init__(
-        self,
-        children: Callable[[], dict[str, Child]],
-        start: Callable[[str], Awaitable[None]],
-        say: Callable[[str], None],
-    ) -> None:
-        self._children = children
-        self._start = start
-        self._say = say
+    children: dict[str, Child]
+    start: Callable[[str], Awaitable[None]]
+    say: Callable[[str], None]
 
     async def answer(self, asker: Child, question: dict[str, Any]) -> None:
         """Carry out `question`, and reply to the node that sent it."""
@@ -377,18 +365,18 @@ class Control:
         _tell(asker, {"id": question.get("id"), what: result})
 
     def nodes(self) -> LocalNodes:
-        return LocalNodes([LocalNode(name, state_of(child)) for name, child in self._children().items()])
+        return LocalNodes([LocalNode(name, state_of(child)) for name, child in self.children.items()])
 
     async def _act(self, name: str, action: str) -> LocalNodes | LocalRefusal:
-        child = self._children().get(name)
+        child = self.children.get(name)
         if child is None or action not in ACTIONS:
-            known = ", ".join(self._children())
+            known = ", ".join(self.children)
             return LocalRefusal("unknown", f"no node called '{name[:64]}' runs here; there are: {known}")
         state = state_of(child)
         if action not in MAY_FOLLOW[state]:
             possible = ", ".join(MAY_FOLLOW[state])
             return LocalRefusal("refused", f"{name} is {state}: it cannot {action}, only {possible}")
-        self._say(f"{name}: {action}, as was asked over HTTP.")
+        self.say(f"{name}: {action}, as was asked over HTTP.")
         match action:
             case "pause":
                 child.process.send_signal(signal.SIGSTOP)
@@ -404,7 +392,7 @@ class Control:
                 except TimeoutError:
                     return LocalRefusal("unavailable", f"{name} was killed and is still there; see what `up` prints")
             case "start":
-                await self._start(name)
+                await self.start(name)
             case "cut" | "heal":
                 _tell(child, {"do": action})
                 child.cut = action == "cut"

@@ -22,6 +22,8 @@ import shlex
 import socket
 import sys
 from collections.abc import Mapping
+from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +31,7 @@ import click
 
 from quorate.base.errors import StartupError
 from quorate.base.plain_text import shell_word
-from quorate.cli.nodes.supervisor import Child, NodeSpec, RunOptions, Supervisor, program_name
+from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
 from quorate.net.address import PORT_MAX, join_address
 from quorate.node.membership.workers import worker_name
@@ -77,38 +79,28 @@ def run_host(configuration: NodeConfiguration, config_path: Path | None, flags: 
         raise StartupError("a host with workers needs a data directory. Add --data DIR")
     keep_private()
     refuse_newer(Path(configuration.data))
-    directory = DataDirectory.open(Path(configuration.data))
-    try:
+    with closing(DataDirectory.open(Path(configuration.data))) as directory:
         host = WorkerHost(directory, configuration, config_path, flags)
         host.prepare()
-        environment = dict(os.environ)
-        for name in ("password", "secret"):
-            if flags.get(name):
-                environment[f"QUORATE_{name.upper()}"] = flags[name]
-        options = RunOptions("worker", environment, as_events=True, log_format=configuration.log_format)
-        return asyncio.run(Supervisor(host.specs(), options, host.announce, host.announce_waiting).run())
-    finally:
-        directory.close()
+        secrets = {f"QUORATE_{name.upper()}": flags[name] for name in ("password", "secret") if flags.get(name)}
+        announcers, log_format = (host.announce, host.announce_waiting), configuration.log_format
+        supervisor = Supervisor(host.specs(), "worker", {**os.environ, **secrets}, *announcers, log_format=log_format)
+        return asyncio.run(supervisor.run())
 
 
+@dataclass
 class WorkerHost:
     """The workers of one host. This process must hold the lock of their common data directory."""
 
-    def __init__(
-        self,
-        directory: DataDirectory,
-        configuration: NodeConfiguration,
-        config_path: Path | None,
-        flags: Mapping[str, Any],
-    ) -> None:
-        self._directory = directory
-        self._path = directory.path
-        is_new = read_host_file(directory.path) is None
-        self._configuration = settle_addresses(configuration, is_new)
-        self._config_path = config_path
-        self._flags = flags
-        self.name = configuration.name
-        self.workers = configuration.workers
+    directory: DataDirectory
+    configuration: NodeConfiguration
+    config_path: Path | None
+    flags: Mapping[str, Any]
+
+    def __post_init__(self) -> None:
+        self._path = self.directory.path
+        self.name, self.workers = self.configuration.name, self.configuration.workers
+        self.configuration = settle_addresses(self.configuration, is_new=read_host_file(self._path) is None)
 
     def prepare(self) -> None:
         """Determine the workers, and record them if the host is new. Raises `StartupError`."""
@@ -118,10 +110,10 @@ class WorkerHost:
         else:
             self._resume(known)
         founds = self._makes_cluster()
-        if founds and not (self._configuration.new_cluster or self._directory.made):
+        if founds and not (self.configuration.new_cluster or self.directory.made):
             raise holds_nothing(self._path)
-        if self._configuration.new_cluster:
-            refuse_used(self._directory, not founds)
+        if self.configuration.new_cluster:
+            refuse_used(self.directory, not founds)
         if known is None:
             write_host_file(self._path, self.name, self.workers)
         if founds:
@@ -139,9 +131,9 @@ class WorkerHost:
 
     def options(self, index: int) -> list[str]:
         options = ["--name", worker_name(self.name, index), "--data", str(self._path_of(index)), "--workers", "1"]
-        if self._config_path is not None:
-            options += ["--config", str(self._config_path)]
-        for name, setting in self._flags.items():
+        if self.config_path is not None:
+            options += ["--config", str(self.config_path)]
+        for name, setting in self.flags.items():
             if name not in _OWN_FLAGS and setting is not None:
                 options += _as_option(name, setting)
         for name, text in {**self._addresses(index), **self._membership(index)}.items():
@@ -150,7 +142,7 @@ class WorkerHost:
 
     def announce(self, children: list[Child]) -> None:
         """Print the workers' addresses on stderr."""
-        mark_served(self._directory.cluster_path)
+        mark_served(self.directory.cluster_path)
         (line,) = host_lines([(self.name, [child.listen for child in children])])
         self._say(f"{line}  ({len(children)} of {self.workers} workers)", "ready")
 
@@ -160,25 +152,25 @@ class WorkerHost:
         self._say(f"{names}: take them all into the cluster by one plan with: {command}", "waiting")
 
     def _say(self, text: str, what: str) -> None:
-        if self._configuration.log_format == "text":
+        if self.configuration.log_format == "text":
             click.echo(click.style(f"{what}: ", bold=True) + text, err=True)
 
     def _begin(self) -> None:
         """Set up a new directory for this host's workers, after checking that it can be used for that."""
-        if self._directory.identity() is not None or self._directory.candidate() is not None:
+        if self.directory.identity() is not None or self.directory.candidate() is not None:
             raise StartupError(
                 f"{self._path} is the data directory of one node, which cannot be split among workers: leave --workers "
                 "out to resume it, or start a host of another name with an empty --data and let it take the node's "
                 "place by `quorate replace`"
             )
         others = sorted(entry.parent.name for entry in self._path.glob("*/identity.json"))
-        if others or self._directory.cluster_path.exists():
+        if others or self.directory.cluster_path.exists():
             raise StartupError(
                 f"{self._path} holds a whole cluster ({', '.join(others) or 'no node was started yet'}); `quorate up` "
                 "starts it. Give the workers an empty --data directory"
             )
-        joins = self._configuration.join or self._configuration.peers
-        if not self.name and self._configuration.cluster and not joins:
+        joins = self.configuration.join or self.configuration.peers
+        if not self.name and self.configuration.cluster and not joins:
             raise StartupError(
                 "the members of a cluster file have names. Add --name, what those of the workers begin with"
             )
@@ -202,8 +194,8 @@ class WorkerHost:
 
     def _makes_cluster(self) -> bool:
         """True if the workers must found a new cluster, because no option or file names an existing one."""
-        configuration = self._configuration
-        if configuration.join or configuration.peers or configuration.cluster or self._directory.cluster_path.exists():
+        configuration = self.configuration
+        if configuration.join or configuration.peers or configuration.cluster or self.directory.cluster_path.exists():
             return False
         names = ("identity.json", "candidate.json", "cluster.json")
         paths = [self._path_of(index) / name for index in range(1, self.workers + 1) for name in names]
@@ -215,7 +207,7 @@ class WorkerHost:
             (worker_name(self.name, index), {kind: _shifted(told[kind], index, kind) for kind in KINDS})
             for index in range(1, self.workers + 1)
         ]
-        write_cluster_file(self._directory.cluster_path, make_cluster(self._configuration, nodes))
+        write_cluster_file(self.directory.cluster_path, make_cluster(self.configuration, nodes))
 
     def _check_ports(self) -> None:
         """Raise `StartupError` unless the ports of all workers are distinct and free."""
@@ -230,18 +222,18 @@ class WorkerHost:
                         f"that many ports of each kind, one after the other; put them at least {self.workers} apart"
                     )
                 taken[address] = f"{kind}_listen"
-                if not self._configuration.cluster or self._configuration.join:
+                if not self.configuration.cluster or self.configuration.join:
                     bind(address, kind).close()
 
     def _addresses_of_first(self) -> tuple[dict[str, str], dict[str, str]]:
         """The listening and advertised addresses of the first worker, if it is new."""
-        cluster = given_cluster(self._configuration)
+        cluster = given_cluster(self.configuration)
         return addresses_of_new(
-            self._configuration, self._configuration.password or (cluster.password if cluster else "")
+            self.configuration, self.configuration.password or (cluster.password if cluster else "")
         )
 
     def _addresses(self, index: int) -> dict[str, str]:
-        configuration = self._configuration
+        configuration = self.configuration
         given = {
             f"{kind}_{what}": getattr(configuration, f"{kind}_{what}")
             for kind in KINDS
@@ -255,7 +247,7 @@ class WorkerHost:
     def _membership(self, index: int) -> dict[str, str]:
         """Return the options by which the worker `index` becomes a member, following the table at the top of this
         module."""
-        path, configuration = self._path_of(index), self._configuration
+        path, configuration = self._path_of(index), self.configuration
         joins = {"join": ",".join(configuration.join)} if configuration.join else {}
         if configuration.peers:
             workers = range(1, self.workers + 1)
@@ -264,23 +256,23 @@ class WorkerHost:
             }
         given = {"cluster": configuration.cluster} if configuration.cluster else {}
         if self._is_member(index):
-            kept = {"cluster": str(self._directory.cluster_path)} if self._directory.cluster_path.exists() else {}
+            kept = {"cluster": str(self.directory.cluster_path)} if self.directory.cluster_path.exists() else {}
             return {**kept, **given, **joins}
         if not (path / "candidate.json").exists():
-            known_by = self._file_that_knows(worker_name(self.name, index))
-            if known_by is not None:
+            name = worker_name(self.name, index)
+            if (known_by := self._file_that_knows(name)) is not None:
                 # The empty strings override `join` and `peers` in the configuration file.
                 return {"cluster": str(known_by), "join": "", "peers": ""}
-        if not joins and not given and not (path / "candidate.json").exists():
-            raise StartupError(
-                f"{worker_name(self.name, index)} is no member yet, and its siblings are: say --join HOST:PORT, the "
-                "peer address of any member"
-            )
+            if not joins and not given:
+                raise StartupError(
+                    f"{name} is no member yet, and its siblings are: say --join HOST:PORT, the peer address of any "
+                    "member"
+                )
         return {**given, **joins}
 
     def _file_that_knows(self, name: str) -> Path | None:
         """Return the host's newest cluster file that lists the member `name`. Older ones may have outdated secrets."""
-        paths = [self._directory.cluster_path]
+        paths = [self.directory.cluster_path]
         paths += [self._path_of(index) / "cluster.json" for index in range(1, self.workers + 1)]
         versions = {
             path: cluster.ring.version

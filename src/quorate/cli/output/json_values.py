@@ -26,6 +26,11 @@ def key_fields(key: bytes) -> dict[str, str]:
     return _field("key", key)
 
 
+def entry_fields(key: bytes, got: list[Any], **more: str) -> dict[str, Any]:
+    """Describe `key` with the context and siblings in `got`, which has the form of a reply to KV.GET."""
+    return {**key_fields(key), **more, "context": got[0].decode(), "siblings": list(map(sibling_fields, got[1]))}
+
+
 def sibling_fields(row: list[Any]) -> dict[str, Any]:
     value, content_type, time_ms, expires_ms, *_ = row
     kind = content_type.decode("ascii", "replace") or "application/octet-stream"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from quorate.cli.output.tables import duration_text, show_table, shown, table_of
+from quorate.cli.output.tables import duration_text, show_table
 from quorate.node.membership.regions import shown_region
 
 Document = dict[str, Any]
@@ -18,20 +18,19 @@ def column(members: Iterable[Document]) -> tuple[str, ...]:
     return ("region",) if len({member.get("region", "") for member in members}) > 1 else ()
 
 
-def cell(member: Document, title: tuple[str, ...]) -> tuple[str, ...]:
+def cell(member: Document, title: tuple[str, ...]) -> tuple[str | None, ...]:
     """Return the region of `member` for its table row, or an empty tuple if the table has no region column."""
-    return (shown(member.get("region", "")),) if title else ()
+    return (member.get("region") or None,) if title else ()
 
 
 def print_regions(document: Document) -> None:
-    regions = document.get("regions", [])
-    if not regions:
-        return
-    table = table_of("region", "nodes up", *(f"behind {shown(each['region'])}" for each in regions))
-    for region in regions:
-        behind = [region["behind"].get(other["region"]) for other in regions]
-        table.add_row(shown(region["region"]), f"{region['up']} of {region['nodes']}", *map(_behind_text, behind))
-    show_table(table)
+    if regions := document.get("regions"):
+        names = [one["region"] for one in regions]
+        rows = [
+            (name or None, f"{one['up']} of {one['nodes']}", *map(_behind_text, map(one["behind"].get, names)))
+            for name, one in zip(names, regions, strict=True)
+        ]
+        show_table(("region", "nodes up", *(f"behind {name or '–'}" for name in names)), rows)
 
 
 def regions_behind(document: Document) -> list[str]:

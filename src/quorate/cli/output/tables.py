@@ -11,7 +11,7 @@ import re
 import shutil
 import sys
 import textwrap
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +21,6 @@ from quorate.base.plain_text import printable, printable_line
 from quorate.cli.output.hosts import shortened
 
 if TYPE_CHECKING:
-    from rich.table import Table
     from rich.text import Text
 
 UNLIMITED_WIDTH = 10_000
@@ -72,22 +71,23 @@ def progress_bar(total: float, width: int = 40, time_left: bool = False) -> Iter
         yield lambda completed, text: bar.update(task, completed=completed, description=printable_line(text))
 
 
-def table_of(*columns: str) -> Table:
-    from rich import box  # noqa: PLC0415
-    from rich.table import Table  # noqa: PLC0415
+def show_table(titles: Iterable[str], rows: Iterable[Sequence[object]], by_importance: bool = False) -> None:
+    """Print a table on stdout. None is shown as a dash, and an empty row ends a section.
 
-    table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
-    for column in columns:
-        table.add_column(column, overflow="fold")
-    return table
-
-
-def show_table(table: Table, by_importance: bool = False) -> None:
-    """Print `table` on stdout. With `by_importance`, leave out the last columns if the screen is too narrow."""
+    With `by_importance`, the last columns are left out if the screen is too narrow.
+    """
+    from rich import box, text  # noqa: PLC0415
     from rich.console import Console  # noqa: PLC0415
+    from rich.table import Column, Table  # noqa: PLC0415
 
-    for column in table.columns:
-        column.header, column._cells = printable_document([column.header, list(column.cells)])
+    columns = [Column(printable(title), overflow="fold") for title in titles]
+    table = Table(*columns, box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
+    for row in rows:
+        cells = ["–" if cell is None else cell if isinstance(cell, text.Text) else printable(str(cell)) for cell in row]
+        if cells:
+            table.add_row(*cells)
+        else:
+            table.add_section()
     console = Console(width=screen_width() or UNLIMITED_WIDTH, markup=False, emoji=False)
     unlimited = console.options.update(width=UNLIMITED_WIDTH)
     hidden: list[str] = []
@@ -115,13 +115,10 @@ def coloured_state(state: str) -> Text:
     return Text.assemble((printable_line(state), _STATE_STYLES.get(state, "yellow")))
 
 
-def shown(value: object) -> str:
-    """Format a value for a table, with a dash for a missing one."""
-    return "–" if value is None or value == "" else str(value)
-
-
-def size_text(size_bytes: int) -> str:
+def size_text(size_bytes: int | None) -> str:
     """Format a size for people: 1536 becomes "1.5 KiB"."""
+    if size_bytes is None:
+        return "–"
     size = float(size_bytes)
     for unit in ("bytes", "KiB", "MiB"):
         if size < 1024:

@@ -27,7 +27,7 @@ from quorate.cli.common.s3 import PathOrS3, temporary_folder, transfer_bar
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
-from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text, table_of
+from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
 from quorate.node.membership.plans.region_changes import buckets_elsewhere
 from quorate.node.restore.backups import ID_FORMAT, KEEP_MAX
 from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
@@ -238,11 +238,11 @@ def _exit_code(complete: bool, covered: bool) -> int:
 
 
 def _print(document: dict[str, Any]) -> None:
-    table = table_of("node", "state", "size", "copied", "seconds")
+    rows = []
     for name, part in document["nodes"].items():
-        sizes = [size_text(part[field]) if field in part else "–" for field in ("total_bytes", "copied_bytes")]
-        table.add_row(name, part["state"], *sizes, str(part.get("seconds", "–")))
-    show_table(table)
+        sizes = [size_text(part.get(field)) for field in ("total_bytes", "copied_bytes")]
+        rows.append((name, part["state"], *sizes, part.get("seconds")))
+    show_table(("node", "state", "size", "copied", "seconds"), rows)
     for name, part in document["nodes"].items():
         if part.get("reason"):
             click.echo(f"{name}: {part['reason']}")
@@ -355,12 +355,12 @@ def _document(backup: Backup) -> dict[str, Any]:
 
 
 def _print_list(documents: list[dict[str, Any]]) -> None:
-    table = table_of("backup", "size", "nodes", "missing", "acknowledged writes")
-    for document in documents:
-        covered = "all" if document["covered"] else "some may be missing"
-        missing = ", ".join(document["missing"]) or "–"
-        table.add_row(document["id"], size_text(document["size_bytes"]), str(len(document["nodes"])), missing, covered)
-    show_table(table)
+    rows = []
+    for one in documents:
+        covered = "all" if one["covered"] else "some may be missing"
+        missing = ", ".join(one["missing"]) or None
+        rows.append((one["id"], size_text(one["size_bytes"]), len(one["nodes"]), missing, covered))
+    show_table(("backup", "size", "nodes", "missing", "acknowledged writes"), rows)
 
 
 def _print_verified(document: dict[str, Any]) -> None:

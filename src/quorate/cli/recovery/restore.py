@@ -11,12 +11,13 @@ import asyncio
 import json
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from functools import lru_cache, partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import click
 
@@ -51,7 +52,6 @@ from quorate.cli.recovery.restore_checks import (
     with_trace,
 )
 from quorate.cli.recovery.restored_properties import (
-    check_kind_of_target,
     restore_indexes,
     restore_properties,
     restore_read_only,
@@ -63,6 +63,7 @@ from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.dynamo.ring.buckets import BucketSettings
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.pages.layout import roots_in
 from quorate.node.restore.merged_backups import Source
 from quorate.server.backups.object_store import ObjectStore
@@ -71,20 +72,6 @@ from quorate.server.backups.reader import BUCKETS_LISTED_MAX, BackupReader
 
 CONCURRENCY: Final = 8
 """The number of batches that are in flight at the same time."""
-
-
-class _Job(NamedTuple):
-    """Describes one restore. `source` and `target` are the bucket's old and new name, or empty for the whole
-    cluster."""
-
-    backup: Backup
-    source: bytes
-    target: bytes
-    left_out: LeftOut
-    sources: Sources
-    whole: PartialRestore
-    merge: bool
-    incomplete: bool
 
 
 @click.command(
@@ -113,14 +100,7 @@ class _Job(NamedTuple):
 )
 @node_options
 def restore_command(
-    folder: Path | ObjectStore,
-    backup_id: str | None,
-    bucket: str | None,
-    new_name: str | None,
-    merge: bool,
-    replace: bool,
-    incomplete: bool,
-    **how: Any,
+    folder: Path | ObjectStore, backup_id: str | None, bucket: str | None, new_name: str | None, **options: Any
 ) -> None:
     """Load a backup from SRC into a running cluster of any size, with its bucket properties and users.
 
@@ -136,226 +116,196 @@ def restore_command(
     The command is refused if it could load part of a transaction: with --incomplete, with --merge into a bucket that
     has keys, or with only some of the buckets that shared transactions.
     """
-    source, target = _buckets(bucket, new_name, merge and replace)
-    backup = click.get_current_context().with_resource(verified_backup(folder, backup_id))
-    _check(backup, incomplete)
-    if source and source not in backup.buckets and len(backup.buckets) < BUCKETS_LISTED_MAX:
-        # Fail early, before the target gets the properties of a bucket that does not exist.
-        raise _no_keys(backup, source)
-    _restore(backup, source, target, merge, replace, incomplete, **how)
-
-
-def _restore(
-    backup: Backup,
-    source: bytes,
-    target: bytes,
-    merge: bool,
-    replace: bool,
-    incomplete: bool,
-    accept_partial_transactions: bool,
-    accept_revived_keys: bool,
-    hold_writes: bool | None,
-    users: bool | None,
-    cluster: Cluster,
-    as_json: bool,
-) -> None:
-    began = time.monotonic()
-    members = _members(backup, cluster)
-    begin = partial(_begin, backup, members, cluster)
-    with ExitStack() as stack:
-        empty = begin(target)
-        if hold_writes or (empty and not (merge or replace)):
-            stack.enter_context(writes_held(members, cluster, [target]))
-            empty = begin(target)  # Check again, because a client may have written before the hold began.
-        _check_empty(empty or merge or replace, target)
-        states = _states(backup, members, cluster, target) if merge else []
-        left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes=bool(hold_writes))
-        whole = PartialRestore(backup, source, target, left_out, accept_partial_transactions)
-        sources = Sources(backup, [] if empty and hold_writes else states)
-        job = _Job(backup, source, target, left_out, sources, whole, merge, incomplete)
-        whole.check_backup()
-        if merge and not (empty or accept_revived_keys):
-            _check_nothing_returns(job, states, begin, resumes=bool(hold_writes))
-        if merge:
-            whole.check_merge(begin, holds_writes=hold_writes is not False)
-        later = _properties(job, empty, begin, replace, cluster)
-        if merge and hold_writes is None and (held := _buckets_to_hold(job, cluster)):
-            stack.enter_context(writes_held(members, cluster, held))
-            # Check again, because a client may have written before the hold began.
-            whole.check_merge(begin, holds_writes=True)
-        restore_indexes(backup.newest.cluster().indexes, source, target, cluster)
-        added, has_users = _users(backup, empty and not source if users is None else users, cluster)
-        loader = (_replace if replace else _load)(job, cluster)
-    whole.check_result(loader.displaced)
-    set_after_swap(later, cluster)
-    if not replace:
-        renew_streams(loader.tables, cluster)
-    left_out.report()
-    if empty or replace or hold_writes:
-        restore_read_only(backup.newest.cluster().buckets, source, target, cluster)
-    _report(job, loader, as_json, users=added, has_users=has_users, seconds=round(time.monotonic() - began, 1))
-
-
-def _report(job: _Job, loader: _Loader, as_json: bool, **more: object) -> None:
-    """Print the result, and then raise `CallerError` if any records were too large to be restored."""
-    show_document({"id": job.backup.id, **loader.document(), **more}, as_json, partial(_print, not job.source))
-    loader.check_sizes("so they are missing")
-
-
-def _buckets(bucket: str | None, new_name: str | None, both_modes: bool) -> tuple[bytes, bytes]:
-    """Check the options, and return the names of the source and target bucket. Both are empty for the whole cluster."""
-    if both_modes:
+    if options["merge"] and options["replace"]:
         raise click.UsageError("give --merge or --replace, not both")
     if new_name is not None and bucket is None:
         raise click.UsageError("--as renames one bucket: name it with --bucket")
     source = bucket_bytes(bucket) if bucket is not None else b""
     target = bucket_bytes(new_name) if new_name is not None else source
-    check_kind_of_target(source, target)
-    return source, target
+    if target.startswith(BUCKET_PREFIX) and not source.startswith(BUCKET_PREFIX):
+        raise click.UsageError("--as names a DynamoDB table, but --bucket does not. A table can hold only items")
+    with verified_backup(folder, backup_id) as backup:
+        _Restore(backup, source, target, **options).run()
 
 
-def _check_empty(empty: bool, target: bytes) -> None:
-    if not empty:
-        what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
-        raise CallerError(
-            f"{what} holds data already. To load old values beside it, add --bucket BUCKET --as NAME. To continue a "
-            "restore that was interrupted, add --merge --hold-writes. To fill in only what is missing, add --merge. "
-            "To return to the backup, add --replace"
-        )
+@dataclass
+class _Restore:
+    """One restore with its options. `source` and `target` are the bucket's old and new name, or empty for all."""
 
+    backup: Backup
+    source: bytes
+    target: bytes
+    merge: bool
+    replace: bool
+    incomplete: bool
+    accept_partial_transactions: bool
+    accept_revived_keys: bool
+    hold_writes: bool | None
+    users: bool | None
+    cluster: Cluster
+    as_json: bool
 
-def _check_nothing_returns(job: _Job, states: list[Any], is_empty: Callable[[bytes], bool], resumes: bool) -> None:
-    """Raises `CallerError` if a merge into a target that holds data could revive deleted keys."""
-    backup, same_name = job.backup, job.source == job.target
+    def run(self) -> None:
+        self._check_backup()
+        backup, source, target, cluster = self.backup, self.source, self.target, self.cluster
+        began, backed_up = time.monotonic(), backup.newest.cluster()
+        self._members = self._read_members()
+        with ExitStack() as stack:
+            empty = self._is_empty(target)
+            if self.hold_writes or (empty and not (self.merge or self.replace)):
+                stack.enter_context(writes_held(self._members, cluster, [target]))
+                empty = self._is_empty(target)  # Check again, because a client may have written before the hold began.
+            self._check_target(empty)
+            later = self._restore_properties(empty)
+            if self.merge and self.hold_writes is None and (held := self._buckets_to_hold()):
+                stack.enter_context(writes_held(self._members, cluster, held))
+                # Check again, because a client may have written before the hold began.
+                self.whole.check_merge(self._is_empty, holds_writes=True)
+            restore_indexes(backed_up.indexes, source, target, cluster)
+            with cluster.link() as link:
+                adds_users = empty and not source if self.users is None else self.users
+                added = restore_users(backup.users, link) if adds_users else []
+                has_users = bool(link.document("KV.USERS"))
+            loader = self._replace() if self.replace else self._load()
+        self.whole.check_result(loader.displaced)
+        set_after_swap(later, cluster)
+        if not self.replace:
+            renew_streams(loader.tables, cluster)
+        self.left_out.report()
+        if empty or self.replace or self.hold_writes:
+            restore_read_only(backed_up.buckets, source, target, cluster)
+        result = {"id": backup.id, **loader.document(), "users": added, "has_users": has_users}
+        result["seconds"] = round(time.monotonic() - began, 1)
+        show_document(result, self.as_json, partial(_print, not source))
+        loader.check_sizes("so they are missing")
 
-    def has_keys() -> bool:
-        return bool(job.target) or len(backup.buckets) >= BUCKETS_LISTED_MAX or not all(map(is_empty, backup.buckets))
-
-    check_deletes_are_known(backup, states, same_name, time.time(), has_keys)
-    if resumes and same_name:
-        check_no_bucket_returns(backup, states[0], job.source)
-
-
-def _users(backup: Backup, wanted: bool, cluster: Cluster) -> tuple[list[str], bool]:
-    """Add the backup's users if `wanted`. Return their names, and whether the cluster now has any users."""
-    with cluster.link() as link:
-        added = restore_users(backup.users, link) if wanted else []
-        return added, bool(link.document("KV.USERS"))
-
-
-def _properties(
-    job: _Job, empty: bool, is_empty: Callable[[bytes], bool], replace: bool, cluster: Cluster
-) -> dict[bytes, BucketSettings]:
-    """Apply the backup's bucket properties, and return those that can only be set after the swap of `--replace`."""
-
-    def keeps_keys(bucket: bytes) -> bool:
-        return not empty and not is_empty(bucket)
-
-    with ClusterLink(*cluster) as link:
-        table, new = job.backup.newest.cluster().buckets, filter(is_empty, sorted(job.backup.buckets))
-        return restore_properties(table, job.source, job.target, empty, link, new, keeps_keys, replace)
-
-
-def _buckets_to_hold(job: _Job, cluster: Cluster) -> list[bytes]:
-    """Return the buckets that must refuse clients' writes during a merge."""
-    with cluster.link() as link:
-        conflicts = present_conflicts(job.backup, job.target, link)
-    return buckets_to_hold(conflicts, lambda name: job.sources.had_registers(job.source or name))
-
-
-def _replace(job: _Job, cluster: Cluster) -> _Loader:
-    """Load the backup into a staged epoch, and make that epoch live if the load is complete."""
-    with replacing(job.target, cluster) as staged:
-        loader = _load(job, cluster, staged)
-        loader.check_sizes("so nothing was replaced")
-        renew_streams(loader.tables, cluster, staged)
-    return loader
-
-
-def _load(job: _Job, cluster: Cluster, staged: int = 0) -> _Loader:
-    """Send the records. If that stops halfway, say how to continue."""
-    backup, source = job.backup, job.source
-    with closing(BackupReader(backup, source)) as reader:
-        loader = _Loader(reader, job, staged)
-        try:
-            asyncio.run(loader.run(cluster))
-        except (Unavailable, KeyboardInterrupt):
-            progress = f"{loader.outcomes['restored']} keys were restored. {_how_to_continue(job)}"
-            click.echo("nothing was replaced" if staged else progress, err=True)
-            raise
-    if source and not (loader.count or loader.too_large or job.left_out.keys):
-        raise _no_keys(backup, source)
-    return loader
-
-
-def _no_keys(backup: Backup, bucket: bytes) -> NotFound:
-    return NotFound(f"backup {backup.id} has no keys in bucket {bucket.decode(errors='replace')}")
-
-
-def _how_to_continue(job: _Job) -> str:
-    if job.merge:  # Do not suggest --hold-writes here: it would also load the buckets that this merge has left out.
-        return "To continue, run the same command again"
-    if job.backup.traces:
-        return "To start again, run the same command with --replace"
-    return "To continue, run the same command with --merge --hold-writes --accept-revived-keys"
-
-
-def _check(backup: Backup, incomplete: bool) -> None:
-    """Raise `CallerError` if the backup is unusable, or may lack acknowledged writes and not
-    `incomplete`."""
-    for name in dict.fromkeys([*backup.missing, *backup.problems]):
-        how = "using what is readable in" if name in backup.readable else "without"
-        click.echo(f"{how} the part of {name}: {backup.problems.get(name, 'it is missing')}", err=True)
-    if not backup.readable:
-        raise CallerError(f"backup {backup.id} has no usable part")
-    uncovered, partitions = backup.uncovered()
-    if uncovered and not incomplete:
-        raise CallerError(
-            f"acknowledged writes may be missing in {uncovered} of {partitions} partitions. Add the missing parts to "
-            f"backup {backup.id}, choose another backup, or load what is there with --incomplete"
-        )
-
-
-def _members(backup: Backup, cluster: Cluster) -> list[dict[str, Any]]:
-    """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
-    with cluster.link() as link:
-        level = int(link.document("KV.STATUS").get("feature_level", FIRST_LEVEL))
-        if level < FEATURE_LEVEL_MIN:
+    def _check_backup(self) -> None:
+        """Refuse a backup that is unusable, or may lack acknowledged writes."""
+        backup = self.backup
+        for name in dict.fromkeys([*backup.missing, *backup.problems]):
+            how = "using what is readable in" if name in backup.readable else "without"
+            click.echo(f"{how} the part of {name}: {backup.problems.get(name, 'it is missing')}", err=True)
+        if not backup.readable:
+            raise CallerError(f"backup {backup.id} has no usable part")
+        uncovered, partitions = backup.uncovered()
+        if uncovered and not self.incomplete:
             raise CallerError(
-                f"the cluster has feature level {level}, and this version restores into level {FEATURE_LEVEL_MIN} or "
-                "above. Upgrade the cluster, or restore with the version that its nodes run"
+                f"acknowledged writes may be missing in {uncovered} of {partitions} partitions. Add the missing parts "
+                f"to backup {backup.id}, choose another backup, or load what is there with --incomplete"
             )
-        if level < backup.feature_level:
+        if self.source and self.source not in backup.buckets and len(backup.buckets) < BUCKETS_LISTED_MAX:
+            # Fail early, before the target gets the properties of a bucket that does not exist.
+            raise self._no_keys()
+
+    def _read_members(self) -> list[dict[str, Any]]:
+        """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
+        with self.cluster.link() as link:
+            level = int(link.document("KV.STATUS").get("feature_level", FIRST_LEVEL))
+            if level < FEATURE_LEVEL_MIN:
+                raise CallerError(
+                    f"the cluster has feature level {level}, and this version restores into level {FEATURE_LEVEL_MIN} "
+                    "or above. Upgrade the cluster, or restore with the version that its nodes run"
+                )
+            if level < self.backup.feature_level:
+                raise CallerError(
+                    f"backup {self.backup.id} needs feature level {self.backup.feature_level}, and the cluster has "
+                    f"level {level}. Upgrade all nodes, then run `quorate level raise`"
+                )
+            return list(link.document("KV.RING")["members"])
+
+    def _begin(self, bucket: bytes) -> list[Any]:
+        """Prepare every member for the restore, and return their replies. Raises `Unavailable` if one is down."""
+        epoch = max(part.epochs for part in self.backup.readable.values())
+        named = [bucket] if bucket else []
+        states = []
+        for member in self._members:
+            try:
+                states.append(self.cluster.at(member).document("KV.RESTORE", "BEGIN", epoch, *named))
+            except Unavailable as error:
+                advice = "A restore needs all nodes: start it, or remove it from the cluster"
+                raise Unavailable(f"{member['name']}: {error}. {advice}") from None
+        return states
+
+    def _is_empty(self, bucket: bytes) -> bool:
+        return all(state["empty"] for state in self._begin(bucket))
+
+    def _check_target(self, empty: bool) -> None:
+        """Decide which buckets to load and how. Refuse if that could revive deleted keys, or tear transactions."""
+        backup, source, target, resumes = self.backup, self.source, self.target, bool(self.hold_writes)
+        if not (empty or self.merge or self.replace):
+            what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
             raise CallerError(
-                f"backup {backup.id} needs feature level {backup.feature_level}, and the cluster has level {level}. "
-                "Upgrade all nodes, then run `quorate level raise`"
+                f"{what} holds data already. To load old values beside it, add --bucket BUCKET --as NAME. To continue "
+                "a restore that was interrupted, add --merge --hold-writes. To fill in only what is missing, add "
+                "--merge. To return to the backup, add --replace"
             )
-        return list(link.document("KV.RING")["members"])
+        states = self._begin(target) if self.merge else []
+        self.left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes)
+        self.whole = PartialRestore(backup, source, target, self.left_out, self.accept_partial_transactions)
+        self.sources = Sources(backup, [] if empty and resumes else states)
+        self.whole.check_backup()
+        if self.merge and not (empty or self.accept_revived_keys):
+            check_deletes_are_known(backup, states, source == target, time.time(), self._target_has_keys)
+            if resumes and source == target:
+                check_no_bucket_returns(backup, states[0], source)
+        if self.merge:
+            self.whole.check_merge(self._is_empty, holds_writes=self.hold_writes is not False)
 
+    def _target_has_keys(self) -> bool:
+        buckets = self.backup.buckets
+        return bool(self.target) or len(buckets) >= BUCKETS_LISTED_MAX or not all(map(self._is_empty, buckets))
 
-def _begin(backup: Backup, members: list[dict[str, Any]], cluster: Cluster, bucket: bytes) -> bool:
-    """Prepare all members for the restore, and return True if `bucket`, or the cluster, is empty. Raises
-    `Unavailable`."""
-    return all(state["empty"] for state in _states(backup, members, cluster, bucket))
+    def _restore_properties(self, empty: bool) -> dict[bytes, BucketSettings]:
+        """Apply the backup's bucket properties, and return those that can only be set after the swap of `--replace`."""
 
+        def keeps_keys(bucket: bytes) -> bool:
+            return not empty and not self._is_empty(bucket)
 
-def _states(backup: Backup, members: list[dict[str, Any]], cluster: Cluster, bucket: bytes) -> list[Any]:
-    """Send `KV.RESTORE BEGIN` to every member, and return their replies. Raises `Unavailable` if one is down."""
-    epoch = max(part.epochs for part in backup.readable.values())
-    states = []
-    for member in members:
-        try:
-            states.append(cluster.at(member).document("KV.RESTORE", "BEGIN", epoch, *([bucket] if bucket else [])))
-        except Unavailable as error:
-            advice = "A restore needs all nodes: start it, or remove it from the cluster"
-            raise Unavailable(f"{member['name']}: {error}. {advice}") from None
-    return states
+        with ClusterLink(*self.cluster) as link:
+            table, new = self.backup.newest.cluster().buckets, filter(self._is_empty, sorted(self.backup.buckets))
+            return restore_properties(table, self.source, self.target, empty, link, new, keeps_keys, self.replace)
+
+    def _buckets_to_hold(self) -> list[bytes]:
+        with self.cluster.link() as link:
+            conflicts = present_conflicts(self.backup, self.target, link)
+        return buckets_to_hold(conflicts, lambda name: self.sources.had_registers(self.source or name))
+
+    def _replace(self) -> _Loader:
+        """Load the backup into a staged epoch, and make that epoch live if the load is complete."""
+        with replacing(self.target, self.cluster) as staged:
+            loader = self._load(staged)
+            loader.check_sizes("so nothing was replaced")
+            renew_streams(loader.tables, self.cluster, staged)
+        return loader
+
+    def _load(self, staged: int = 0) -> _Loader:
+        """Send the records. If that stops halfway, say how to continue."""
+        with closing(BackupReader(self.backup, self.source)) as reader:
+            loader = _Loader(reader, self, staged)
+            try:
+                asyncio.run(loader.run(self.cluster))
+            except (Unavailable, KeyboardInterrupt):
+                progress = f"{loader.outcomes['restored']} keys were restored. {self._how_to_continue()}"
+                click.echo("nothing was replaced" if staged else progress, err=True)
+                raise
+        if self.source and not (loader.count or loader.too_large or self.left_out.keys):
+            raise self._no_keys()
+        return loader
+
+    def _no_keys(self) -> NotFound:
+        return NotFound(f"backup {self.backup.id} has no keys in bucket {self.source.decode(errors='replace')}")
+
+    def _how_to_continue(self) -> str:
+        if self.merge:  # Do not suggest --hold-writes here: it would also load the buckets that this merge left out.
+            return "To continue, run the same command again"
+        if self.backup.traces:
+            return "To start again, run the same command with --replace"
+        return "To continue, run the same command with --merge --hold-writes --accept-revived-keys"
 
 
 class _Loader:
-    def __init__(self, reader: BackupReader, job: _Job, staged: int) -> None:
-        self._untraced = job.backup.untraced
-        self._left_out = job.left_out
+    def __init__(self, reader: BackupReader, job: _Restore, staged: int) -> None:
+        self._job = job
         self._kind_of = lru_cache(BUCKETS_LISTED_MAX)(
             lambda bucket: (job.sources.of(bucket, job.target or bucket), job.whole.must_be_whole(bucket))
         )
@@ -368,10 +318,8 @@ class _Loader:
         self.displaced = 0
         """The number of keys in transactional buckets that kept another value than the backup's."""
         self.too_large = 0
-        self._incomplete = job.incomplete
         self.tables: list[bytes] = []
         """The loaded buckets that may hold a DynamoDB table."""
-        self._target = job.target
         self._patience = Patience()
         self._began = time.monotonic()
         self._partition = 0
@@ -382,12 +330,12 @@ class _Loader:
             **{name: self.outcomes[name] for name in ("tombstones", "deleted_since", "written_since")},
             "damaged_copies": self.reader.damaged,
             "too_large": self.too_large,
-            "left_out": self._left_out.keys,
+            "left_out": self._job.left_out.keys,
         }
 
     def check_sizes(self, consequence: str) -> None:
         """Raises `CallerError` if records were too large, unless the operator accepts missing writes."""
-        if self.too_large and not self._incomplete:
+        if self.too_large and not self._job.incomplete:
             raise CallerError(
                 f"{self.too_large} records are too large to be restored, {consequence}. Choose another backup, or "
                 "add --incomplete to do without them"
@@ -418,13 +366,14 @@ class _Loader:
         batches = {(one, whole): _Batch(self._action(one)) for one in (None, *Source) for whole in (False, True)}
         for stored_key, stored in self.reader.records():
             self._partition, bucket, key = split_storage_key(stored_key)
-            if self._left_out.skips(bucket, self._target or bucket):
+            target = self._job.target or bucket
+            if self._job.left_out.skips(bucket, target):
                 continue
-            name = canonical_name(self._target or bucket, key)
-            body = with_trace(stored) if bucket in self._untraced else stored
+            name = canonical_name(target, key)
+            body = with_trace(stored) if bucket in self._job.backup.untraced else stored
             source, whole = kind = self._kind_of(bucket)
             if key == DESCRIPTION_KEY:
-                self.tables.append(self._target or bucket)
+                self.tables.append(target)
             if len(body) > RESTORE_RECORD_BYTES_MAX:
                 self.too_large += 1
                 if self.too_large <= NAMES_SHOWN_MAX:

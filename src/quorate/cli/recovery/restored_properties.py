@@ -15,17 +15,16 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import click
-import msgspec
 from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import operands, printable
+from quorate.cli.access.user import set_user
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.data.bucket import changed, property_texts
 from quorate.cli.membership.transfers import watch_plan
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
-from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.indexes.declarations import IndexTable
 from quorate.node.users.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
 
@@ -35,12 +34,6 @@ _REGIONS: Final = ("regions",)
 """Properties that are not restored, because the target cluster may have other regions."""
 _PLACEMENT: Final = ("placement",)
 """Restored only where it was set. If each bucket that inherited it set it instead, they would not share replicas."""
-
-
-def check_kind_of_target(source: bytes, target: bytes) -> None:
-    """Refuse to restore an ordinary bucket as a DynamoDB table, because its keys are not items."""
-    if target.startswith(BUCKET_PREFIX) and not source.startswith(BUCKET_PREFIX):
-        raise click.UsageError("--as names a DynamoDB table, but --bucket does not. A table can hold only items")
 
 
 def restore_properties(
@@ -180,11 +173,10 @@ def restore_users(users: Users, link: Link) -> list[str]:
     added = sorted(name for name in users if name not in present)
     for name in added:
         user = users[name]
-        change = msgspec.json.encode(UserChange(user.read, user.write, user.admin))
+        change = UserChange(user.read, user.write, user.admin)
         unusable = PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
         for password in user.passwords or [unusable]:
-            text = f"{password.kind}:{password.salt.hex()}:{password.digest.hex()}"
-            link.document("KV.USER", "SET", name, change, text, write=True)
+            set_user(link, name, change, password)
         if not user.passwords:
             click.echo(f"user {name}: this backup has no passwords. Run `quorate user password {name}`", err=True)
     return added

@@ -48,14 +48,9 @@ from quorate.server.cluster.founders import Founders
 from quorate.server.cluster.identity import Became, addresses_of_new, given_cluster
 from quorate.server.cluster.waiting_health import health_answered
 from quorate.server.configuration import EngineName, NodeConfiguration, decode_secret
-from quorate.server.directory.data_directory import (
-    Candidate,
-    DataDirectory,
-    Identity,
-    new_id,
-)
+from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity, new_id
 from quorate.server.network.certificates import ClientTls, peer_tls
-from quorate.server.network.client_ports import bind
+from quorate.server.network.client_ports import check_free
 from quorate.server.runtime.output import EventWriter, log_as
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 
@@ -175,8 +170,7 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Appli
         )
     password = configuration.password or (given.password if given is not None else "")
     listen, told = addresses_of_new(configuration, password)
-    for what, words in (("client", "client"), ("http", "HTTP client"), ("peer", "peer")):
-        bind(listen[what], words).close()
+    check_free(listen)
     engine: EngineName = configuration.engine or (given.engine if given is not None else "rocksdb")
     key = known.key if known is not None else secrets.token_hex(KEY_BYTES)
     candidacy = Candidacy(

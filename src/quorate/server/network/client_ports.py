@@ -9,7 +9,7 @@ import asyncio
 import errno
 import logging
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final, Literal
 
@@ -91,6 +91,12 @@ def bind(address: str, what: str) -> socket.socket:
         listener.close()
         raise StartupError(f"cannot listen for {what}s on {address}: {_words(error, port)}") from None
     return listener
+
+
+def check_free(addresses: Mapping[str, str]) -> None:
+    """Raise `StartupError` unless a node could listen on these `client`, `http` and `peer` addresses."""
+    for kind, address in addresses.items():
+        bind(address, "HTTP client" if kind == "http" else kind).close()
 
 
 def _words(error: OSError, port: int) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
@@ -38,7 +37,7 @@ class FakeSource:
         self.bad = bad
         self.running = self.most = 0
 
-    async def keys_page(self, prefix: Any = "", limit: int = 0, cursor: str = "") -> tuple[list[str], str]:
+    async def keys_page(self, cursor: str) -> tuple[list[str], str]:
         first = int(cursor or 0)
         return [str(number) for number in range(first, min(100, first + 30))], str(first + 30) if first < 90 else ""
 

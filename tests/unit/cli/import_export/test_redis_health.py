@@ -75,7 +75,7 @@ def test_replies_in_flight_are_bounded():
 
 @pytest.mark.parametrize("sizes", [[MIB // 2] * 50, [10] * 20_000 + [MIB // 2] * 50, [MIB // 2] * 50 + [10] * 20_000])
 def test_pages_stay_small_wherever_the_large_elements_are(sizes):
-    pace, done, pages = Pace(length=len(sizes), size_bytes=sum(sizes)), 0, []
+    pace, done, pages = Pace(left=len(sizes), left_bytes=sum(sizes)), 0, []
     while page := sizes[done : done + pace.count]:
         pages.append(sum(page))
         done += len(page)

@@ -96,7 +96,7 @@ def _reads_of_copy(kind: Any, key: bytes) -> list[Command]:
 def _values(server: Server, key: bytes, reply: Any) -> Iterator[Command]:
     for value, content_type, *_ in server.checked(reply)[1]:
         if content_type == _HYPERLOGLOG_TYPE:
-            yield _put_registers(key, registers_of_document(value))
+            yield _put_registers(key, zlib.decompress(b64decode(json.loads(value)["registers"])))
         elif content_type.startswith(_COLLECTION_TYPES):
             raise KeyRefused("the copy has another type")
         else:
@@ -143,7 +143,8 @@ def _commands(
 
 
 def _put_registers(key: bytes, registers: bytes) -> Command:
-    return b"KV.PUT", key, document_of(registers), b"TYPE", _HYPERLOGLOG_TYPE
+    document = b'{"registers":"%b"}' % b64encode(zlib.compress(registers))
+    return b"KV.PUT", key, document, b"TYPE", _HYPERLOGLOG_TYPE
 
 
 def _members(server: Server, key: bytes, kind: bytes, page: Any, pace: Pace, field_ttls: bool) -> Iterator[Command]:
@@ -268,11 +269,3 @@ def _expanded(runs: bytes) -> bytes:
         if len(registers) > REGISTERS:
             break
     return bytes(registers)
-
-
-def document_of(registers: bytes) -> bytes:
-    return b'{"registers":"%b"}' % b64encode(zlib.compress(registers))
-
-
-def registers_of_document(document: bytes) -> bytes:
-    return zlib.decompress(b64decode(json.loads(document)["registers"]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, NamedTuple, TypeVar
@@ -33,19 +34,17 @@ class Summary(NamedTuple):
     expires_ms: int
 
 
+@dataclass
 class Copier:
     """Copies keys from one shard to the same database in Quorate. Raises `Unavailable` after `patience_s` without
     progress."""
 
-    def __init__(self, shard: Shard, target: Server, patience_s: float) -> None:
-        self._shard = shard
-        self._target = target
-        self._patience_s = patience_s
+    shard: Shard
+    target: Server
+    patience_s: float
 
     def scan(self, cursor: str, count: int) -> tuple[str, list[bytes]]:
-        following, keys = self._once(
-            partial(self._shard.server.call, b"SCAN", cursor.encode(), b"COUNT", b"%d" % count)
-        )
+        following, keys = self._once(partial(self.shard.server.call, b"SCAN", cursor.encode(), b"COUNT", b"%d" % count))
         return following.decode(), list(dict.fromkeys(keys))
 
     def copy(self, keys: list[bytes], persist: bool = False) -> dict[bytes, str]:
@@ -57,37 +56,37 @@ class Copier:
     def differing(self, keys: list[bytes]) -> list[bytes]:
         original = self._patiently(keys, partial(_summarise, self._read))
         kinds = {key: summary.kind for key, summary in original.items()}
-        read_copies = partial(contents.read_copies, self._target, kinds, self._shard.has_field_ttls)
+        read_copies = partial(contents.read_copies, self.target, kinds, self.shard.has_field_ttls)
         copied = self._patiently(keys, partial(_summarise, read_copies))
         return [key for key in keys if not self._same(original[key], copied[key])]
 
     def remove_deleted(self, keys: list[bytes]) -> int:
         """Delete those of `keys` that Redis no longer has. Returns how many the cluster still had."""
-        exists = self._patiently(keys, partial(_ask_each, self._shard.server, b"EXISTS"))
+        exists = self._patiently(keys, partial(_ask_each, self.shard.server, b"EXISTS"))
         gone = [key for key in exists if not exists[key] and not self._collides(key)]
         if gone:
             self.check_source()  # Check before deleting: the keys may be missing because Redis has evicted them.
-        return sum(self._patiently(gone, partial(_ask_each, self._target, b"DEL")).values())
+        return sum(self._patiently(gone, partial(_ask_each, self.target, b"DEL")).values())
 
     def check_source(self) -> None:
         """Raise an error if Redis is evicting keys, or has lost its primary (see `Health.check`)."""
-        self._once(partial(self._shard.health.check, self._shard.server))
+        self._once(partial(self.shard.health.check, self.shard.server))
 
     def _same(self, original: Summary, copied: Summary) -> bool:
         if original.digest is None or original.digest != copied.digest:
             return False
-        error_ms = 0 if self._shard.has_expiry_times else ESTIMATED_EXPIRY_ERROR_MS
+        error_ms = 0 if self.shard.has_expiry_times else ESTIMATED_EXPIRY_ERROR_MS
         return abs(original.expires_ms - copied.expires_ms) <= error_ms
 
     def _collides(self, key: bytes) -> bool:
-        return self._shard.database == 0 and key.startswith(_DATABASE_PREFIXES)
+        return self.shard.database == 0 and key.startswith(_DATABASE_PREFIXES)
 
     def _read(self, keys: list[bytes]) -> Iterator[Content]:
-        for content in contents.read(self._shard, keys):
+        for content in contents.read(self.shard, keys):
             yield content._replace(commands=iter(_refuse_name, None)) if self._collides(content.key) else content
 
     def _copy(self, persist: bool, keys: list[bytes], reasons: dict[bytes, str]) -> None:
-        writes = _Writes(self._target)
+        writes = _Writes(self.target)
         try:
             for content in self._read(keys):
                 writes.add(content.key, _replacing(content, persist))
@@ -96,7 +95,7 @@ class Copier:
             reasons.update(dict.fromkeys(writes.stored, ""))
         # Delete refused keys that were partly written, so that no partial copy remains.
         partial_keys = [key for key in writes.refused if key in writes.begun]
-        _ask_each(self._target, b"DEL", partial_keys, {})
+        _ask_each(self.target, b"DEL", partial_keys, {})
         reasons.update(writes.refused)
         if writes.failure is not None:
             raise writes.failure
@@ -118,10 +117,10 @@ class Copier:
             try:
                 step(left, results)
             except Unavailable:
-                self._shard.server.close()
-                self._target.close()
+                self.shard.server.close()
+                self.target.close()
                 if len(results) > before or deadline == inf:
-                    deadline, delay_s = time.monotonic() + self._patience_s, DELAY_MIN_S
+                    deadline, delay_s = time.monotonic() + self.patience_s, DELAY_MIN_S
                 if time.monotonic() >= deadline:
                     raise
                 time.sleep(delay_s)

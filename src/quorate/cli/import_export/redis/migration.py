@@ -114,8 +114,7 @@ def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> 
         wait_for_primary(source.shards[0].server, settings.patience_s)
         name = "-".join(map(str, ["redis", *source.address, *([] if source.database is None else [source.database])]))
         wanted = Position(asyncio.run(_cluster_id(settings)), source.run_ids, source.database)
-        journal_path = settings.journal_path or Path(f"{name}.quorate-import")
-        rejects_path = settings.rejects_path or Path(f"{name}.rejects.jsonl")
+        journal_path, rejects_path = settings.files_beside(Path(name))
         check_own_files(journal_path, rejects_path, [path for path in tls if path])
         journal = Journal(journal_path, wanted, settings.restart)
         if journal.resumed:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 import hiredis
@@ -41,6 +42,7 @@ class KeyRefused(CallerError):
     """One key cannot be copied, but the import can continue with the others."""
 
 
+@dataclass(eq=False, repr=False)
 class Server:
     """A RESP server with two connections, so that `call` can fetch more of a key while `each` is receiving other keys.
 
@@ -48,21 +50,13 @@ class Server:
     data, the import would delete the only copy. `advice` is shown if the server closes a connection without a reply.
     """
 
-    def __init__(
-        self,
-        name: str,
-        connect: Callable[[], socket.socket],
-        greeting: list[Command],
-        run_id: str = "",
-        advice: str = "",
-    ) -> None:
-        self.name = name
-        self._run_id = run_id
-        self._advice = advice
-        self._has_answered = False
-        self._connect = connect
-        self._greeting = greeting
-        self._open: dict[str, tuple[socket.socket, hiredis.Reader]] = {}
+    name: str
+    connect: Callable[[], socket.socket]
+    greeting: list[Command]
+    run_id: str = ""
+    advice: str = ""
+    _has_answered: bool = False
+    _open: dict[str, tuple[socket.socket, hiredis.Reader]] = field(default_factory=dict)
 
     def call(self, *words: bytes) -> Any:
         """Send one command, and return its reply. An error reply is raised, as in `checked`."""
@@ -143,14 +137,14 @@ class Server:
         except OSError as error:
             # With TLS 1.3, the refusal of a client's certificate arrives after the handshake.
             if isinstance(error, ssl.SSLError) and "ALERT" in (error.reason or ""):
-                raise CallerError(f"{self.name} refuses the TLS connection ({error.reason}). {self._advice}") from None
-            advice = f". {self._advice}" if self._advice and not self._has_answered and role in self._open else ""
+                raise CallerError(f"{self.name} refuses the TLS connection ({error.reason}). {self.advice}") from None
+            advice = f". {self.advice}" if self.advice and not self._has_answered and role in self._open else ""
             raise Unavailable(f"{self.name} does not answer: {reason(error)}{advice}") from None
         except hiredis.ProtocolError:
             raise PeerError(f"{self.name} does not speak the Redis protocol") from None
 
     def _open_connection(self, role: str) -> None:
-        self._open[role] = self._connect(), hiredis.Reader()
+        self._open[role] = self.connect(), hiredis.Reader()
         try:
             self._greet(role)
         except QuorateError:
@@ -159,7 +153,7 @@ class Server:
             raise
 
     def _greet(self, role: str) -> None:
-        for command in self._greeting:
+        for command in self.greeting:
             (reply,) = self._exchange(role, encode(command), 1)
             try:
                 self.checked(reply)
@@ -167,9 +161,9 @@ class Server:
                 # Cut off the arguments that Redis echoes for an unknown command, because they are the password here.
                 cause = str(error).partition(", with args")[0]
                 raise CallerError(f"{self.name} refuses {command[0].decode()}: {cause}") from None
-        if self._run_id:
+        if self.run_id:
             (info,) = self._exchange(role, encode((b"INFO", b"server")), 1)
-            if self._run_id.encode() not in self.checked(info):
+            if self.run_id.encode() not in self.checked(info):
                 raise CallerError(f"{self.name} has restarted or failed over during the import. {RESTARTED}")
 
 
@@ -177,34 +171,31 @@ def encode(command: Command) -> bytes:
     return _pack(tuple(command))
 
 
+@dataclass
 class Pace:
-    """Chooses `count`, the number of elements in the next page, from the size of the last page and what is left to
-    read.
+    """Chooses `count`, the number of elements in the next page, from the size of the last page.
 
-    `length` and `size_bytes` describe the whole collection, if they are known.
+    `left` and `left_bytes` describe the unread part of the collection, if they are known.
     """
 
-    def __init__(
-        self,
-        count: int = FIRST_COUNT,
-        page_bytes: int = PAGE_BYTES,
-        length: int = 0,
-        size_bytes: int = 0,
-        count_max: int = COUNT_MAX,
-    ) -> None:
-        self._page_bytes = page_bytes
-        self._left, self._left_bytes = length, size_bytes
-        self._count_max = count_max
+    count: int = FIRST_COUNT
+    page_bytes: int = PAGE_BYTES
+    left: int = 0
+    left_bytes: int = 0
+    count_max: int = COUNT_MAX
+
+    def __post_init__(self) -> None:
         # Start a large collection with one element, because the first elements may be the large ones.
-        self.count = count if size_bytes <= page_bytes else 1
+        if self.left_bytes > self.page_bytes:
+            self.count = 1
 
     def received(self, elements: int, page: Any) -> None:
         size_bytes = _size_of(page)
-        self._left, self._left_bytes = self._left - elements, self._left_bytes - size_bytes
-        like_the_last = self._page_bytes * max(1, elements) // (1 + size_bytes)
-        count = min(self._count_max, 2 * self.count, like_the_last)
-        if self._left > 0 and self._left_bytes > self._page_bytes:
-            count = min(count, self._page_bytes * self._left // self._left_bytes)
+        self.left, self.left_bytes = self.left - elements, self.left_bytes - size_bytes
+        like_the_last = self.page_bytes * max(1, elements) // (1 + size_bytes)
+        count = min(self.count_max, 2 * self.count, like_the_last)
+        if self.left > 0 and self.left_bytes > self.page_bytes:
+            count = min(count, self.page_bytes * self.left // self.left_bytes)
         self.count = max(1, count)
 
 

@@ -1,25 +1,24 @@
-"""`repair`: run one pass of anti-entropy now, on each node in turn (SOSP 2007, §4.7).
+"""`repair` and `compact`: run a node's background work now, on one node after another.
 
-Replicas compare continuously; this command is for an immediate check, for example after a disk fault. Each node
-verifies the checksums of all its records, and then compares with every other node. The command starts each pass,
-follows it, and adds up the results. A busy node delays its progress replies briefly. If the command is interrupted, the
-current node finishes its pass.
+A repair is one pass of anti-entropy (SOSP 2007, §4.7), for example after a disk fault: each node verifies the checksums
+of all its records, and then compares with every other node. If a command is interrupted, the current node finishes.
 """
 
 from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Iterator
 from typing import Any
 
 import click
 
-from quorate.base.errors import Forbidden, QuorateError, Unavailable
+from quorate.base.errors import CallerError, Forbidden, QuorateError, Unavailable
 from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import bucket_bytes
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
-from quorate.cli.output.tables import progress_bar, show_document, show_table, table_of
+from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
 
 RUNNING = ("verifying", "comparing")
 
@@ -49,7 +48,7 @@ def repair_command(bucket: str | None, cluster: Cluster, as_json: bool) -> int:
             except QuorateError as error:
                 passes[name] = {"state": "unreachable", "reason": str(error), "complete": False}
     document = summary(passes, time.monotonic() - began)
-    show_document(document, as_json, _print)
+    show_document(document, as_json, _print_passes)
     if document["complete"]:
         if arguments and not document["repaired"]:
             with contextlib.suppress(Unavailable), cluster.link() as link:
@@ -71,22 +70,21 @@ def summary(passes: dict[str, dict[str, Any]], seconds: float) -> dict[str, Any]
     }
 
 
-def _print(document: dict[str, Any]) -> None:
-    table = table_of("node", "state", "verified", "damaged", "with", "compared", "differed", "got", "gave")
-    notes = []
+def _print_passes(document: dict[str, Any]) -> None:
+    rows, notes = [], []
     for name, found in document["nodes"].items():
         if found.get("reason"):
             notes.append(f"{name}: {found['reason']}")
         verified = _share(found["verified"], found["partitions"]) if "verified" in found else "–"
-        first = [name, found["state"], verified, str(found.get("damaged", "–"))]
+        first = [name, found["state"], verified, found.get("damaged")]
         for other, peer in found.get("peers", {}).items() or [("–", {})]:
-            counts = [str(peer.get(field, "–")) for field in ("differed", "received", "sent")]
+            counts = [peer.get(field) for field in ("differed", "received", "sent")]
             compared = _share(peer.get("compared", 0), peer["shared"]) if "shared" in peer else "–"
-            table.add_row(*first, other, compared, *counts)
+            rows.append((*first, other, compared, *counts))
             first = [""] * len(first)
             if peer.get("reason"):
                 notes.append(f"{name} with {other}: {peer['state']}: {peer['reason']}")
-    show_table(table)
+    show_table(("node", "state", "verified", "damaged", "with", "compared", "differed", "got", "gave"), rows)
     for note in notes:
         click.echo(note)
     text = f"{document['repaired']} records repaired, {document['damaged']} found damaged, in {document['seconds']} s"
@@ -109,3 +107,53 @@ def progress_of(found: dict[str, Any]) -> float:
         for peer in peers
     )
     return (verified + (compared / len(peers) if peers else 1.0)) / 2
+
+
+@click.command("compact", epilog="\b\nExamples:\n  quorate compact\n  quorate compact n2 --json | jq .freed_bytes")
+@click.argument("names", nargs=-1, metavar="[NAME]...")
+@node_options
+def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> int:
+    """Rewrite the files of the named nodes, or of all nodes, without deleted and replaced values.
+
+    Nodes do this automatically when it is worth the cost. Tombstones stay until `grace` has passed. Safe to run
+    repeatedly, under load. Exits with 5 if a node was unreachable.
+    """
+    members = {member["name"]: member for member in cluster.document("KV.RING")["members"]}
+    if unknown := [name for name in names if name not in members]:
+        raise CallerError(f"no member is named {unknown[0]!r}. `quorate members` lists them")
+    chosen = list(dict.fromkeys(names or members))
+    nodes: dict[str, dict[str, Any]] = {}
+    with progress_bar(len(chosen)) as show_bar:
+        for finished, name in enumerate(chosen):
+            for found in _compaction(cluster.at(members[name])):
+                nodes[name] = found
+                share = found.get("done", 0) / found.get("total", 1)
+                show_bar(finished + share, f"{name}: {found['state']}, {size_text(found.get('bytes'))}")
+    states = {found["state"] for found in nodes.values()}
+    freed_bytes = sum(max(0, found.get("bytes_before", 0) - found.get("bytes", 0)) for found in nodes.values())
+    document = {"complete": states == {"done"}, "freed_bytes": freed_bytes, "nodes": nodes}
+    show_document(document, as_json, _print_compactions)
+    return OK if states == {"done"} else ERROR if "failed" in states else UNAVAILABLE
+
+
+def _compaction(node: Cluster) -> Iterator[dict[str, Any]]:
+    try:
+        yield from node.job(["KV.COMPACT", "START"], ["compacting"])
+    except Forbidden:
+        raise
+    except CallerError as error:
+        yield {"state": "failed", "reason": str(error)}
+    except QuorateError as error:
+        yield {"state": "unreachable", "reason": str(error)}
+
+
+def _print_compactions(document: dict[str, Any]) -> None:
+    rows = [
+        (name, found["state"], size_text(found.get("bytes_before")), size_text(found.get("bytes")))
+        for name, found in document["nodes"].items()
+    ]
+    show_table(("node", "state", "before", "after"), rows)
+    for name, found in document["nodes"].items():
+        if found.get("reason"):
+            click.echo(f"{name}: {found['reason']}")
+    click.echo(f"Freed {size_text(document['freed_bytes'])}.")
