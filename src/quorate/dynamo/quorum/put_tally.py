@@ -13,7 +13,7 @@ distinct nodes, and the unreachable replicas get hints. A strict put, which allo
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 WAIT: Final = 0
@@ -34,8 +34,7 @@ class PutTally:
         self.failed: list[int] = []
         self.decided = False
         self.joint: JointPutTally | None = None
-        """Decides the put while its partition moves, by counting W on the old and on the new replicas. Otherwise
-        None."""
+        """Set while the put's partition moves."""
 
     def on_acknowledged(self, member: int) -> int:
         """Count a durable copy at `member`. Returns SUCCEED if that makes W."""
@@ -44,7 +43,8 @@ class PutTally:
         self.awaited.remove(member)
         self.acknowledged += 1
         if self.joint is not None:
-            return self._by_sides(self.joint.on_acknowledged(member))
+            self.joint.covered.append(self.joint.replica_of[member])
+            return self._judge_sides(self.joint)
         if self.acknowledged == self.needed and not self.decided:
             self.decided = True
             return SUCCEED
@@ -57,36 +57,36 @@ class PutTally:
         self.awaited.remove(member)
         self.failed.append(member)
         if self.joint is not None:
-            return self._by_sides(self.joint.on_failed(member))
-        if not self.decided and self.acknowledged + len(self.awaited) < self.needed:
-            self.decided = True
-            return FAIL
-        return WAIT
+            is_possible = self.joint.suffice(self.awaited)
+        else:
+            is_possible = self.acknowledged + len(self.awaited) >= self.needed
+        return WAIT if is_possible else self.on_deadline()
 
     def await_also(self, member: int, replica: int) -> None:
         """Also await `member`, which was asked as the fallback of `replica`."""
         assert member not in self.awaited
         self.awaited.append(member)
         if self.joint is not None:
-            self.joint.await_also(member, replica)
+            self.joint.replica_of[member] = replica
 
     def lend(self, replica: int) -> int:
         """Note that `replica` is unreachable and has no fallback, so that its sides may each borrow one copy."""
         if self.joint is None or replica in self.joint.gone:
             return WAIT
-        return self._by_sides(self.joint.lend(replica))
+        self.joint.gone.append(replica)
+        return self._judge_sides(self.joint)
 
-    def _by_sides(self, verdict: int) -> int:
-        self.decided = self.decided or verdict != WAIT
-        return verdict
+    def _judge_sides(self, joint: JointPutTally) -> int:
+        if self.decided or not joint.suffice(()):
+            return WAIT
+        self.decided = True
+        return SUCCEED
 
     def on_deadline(self) -> int:
         """Returns FAIL, unless the put was decided before."""
         if self.decided:
             return WAIT
         self.decided = True
-        if self.joint is not None:
-            self.joint.decided = True
         return FAIL
 
     def missing(self) -> list[int]:
@@ -95,63 +95,25 @@ class PutTally:
 
 
 class JointPutTally:
-    """Counts copies on both sides. `awaited` maps each node that has yet to answer to the replica that it counts
-    for."""
+    """Counts copies on both sides."""
 
     def __init__(
-        self,
-        needed: Sequence[int],
-        sides: Sequence[Sequence[int]],
-        asked: Mapping[int, int],
-        gone: Sequence[int] = (),
+        self, needed: Sequence[int], sides: Sequence[Sequence[int]], replica_of: dict[int, int], gone: Sequence[int]
     ) -> None:
         """`needed` has the W of each side, and `gone` the unreachable replicas that have no fallback."""
         assert len(needed) == len(sides) and min(needed) >= 1
         self.needed = needed
         self.sides = sides
-        self.awaited = dict(asked)
+        self.replica_of = replica_of
+        """Maps each node that was asked to the replica that it counts for, or to 0 if none."""
         self.covered: list[int] = []
-        """For each acknowledged copy, the replica that it counts for, or 0 if none."""
+        """For each acknowledged copy, the replica that it counts for."""
         self.gone = list(gone)
-        self.decided = False
 
-    def on_acknowledged(self, member: int) -> int:
-        """Count a durable copy at `member`. Returns SUCCEED if every side now has W."""
-        if member not in self.awaited:
-            return WAIT
-        self.covered.append(self.awaited.pop(member))
-        return self._judged()
-
-    def lend(self, replica: int) -> int:
-        """Let each side that includes `replica` borrow a copy. Returns SUCCEED if every side now has W."""
-        self.gone.append(replica)
-        return self._judged()
-
-    def _judged(self) -> int:
-        if self.decided or not self._suffice(self.covered):
-            return WAIT
-        self.decided = True
-        return SUCCEED
-
-    def _suffice(self, covered: list[int]) -> bool:
-        """True if copies for the replicas `covered` make W on every side."""
+    def suffice(self, awaited: Sequence[int]) -> bool:
+        """True if every side has W copies once the nodes `awaited` have acknowledged too."""
+        covered = self.covered + [self.replica_of[member] for member in awaited]
         return all(copies_on(side, covered, self.gone) >= w for side, w in zip(self.sides, self.needed, strict=True))
-
-    def on_failed(self, member: int) -> int:
-        """Note that `member` has refused or cannot be reached. Returns FAIL if some side can no longer reach W."""
-        if self.awaited.pop(member, None) is None or self.decided or self.possible():
-            return WAIT
-        self.decided = True
-        return FAIL
-
-    def await_also(self, member: int, replica: int) -> None:
-        """Also await `member`, which was asked as the fallback of `replica`."""
-        assert member not in self.awaited
-        self.awaited[member] = replica
-
-    def possible(self) -> bool:
-        """True if every side can still reach W."""
-        return self._suffice([*self.covered, *self.awaited.values()])
 
 
 def copies_on(side: Sequence[int], covered: list[int], gone: Sequence[int]) -> int:

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Departed, Member
-from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally
+from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
 from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Stage, StagedRing, staged
 from quorate.node.membership.create import create_ring
@@ -344,6 +344,13 @@ def test_who_reads_by_the_old_ring_sees_what_was_written_by_the_new_or_gets_no_a
     assert state.versions[3] == 1, "3 alone lags, and is no read quorum"
 
 
+def joint_tally(sides, asked, gone) -> PutTally:
+    coordinator, *others = asked
+    tally = PutTally(2, coordinator, tuple(others))
+    tally.joint = JointPutTally((2, 2), sides, asked, gone)
+    return tally
+
+
 def joint_put(strict: bool, dead: tuple[int, ...]) -> int:
     """The verdict of a put in READ_OLD of {1, 2, 3} to {4, 1, 2}, of five nodes of which some are dead."""
     placed = JointPlacements(chain((1, 2, 3, 5), (4, 1, 2, 5))[1]).of(0, 3)
@@ -352,7 +359,7 @@ def joint_put(strict: bool, dead: tuple[int, ...]) -> int:
     gone = [home for home in placed.write_replicas if home in dead]
     if gone and not strict:
         asked[5] = gone[-1]
-    tally = JointPutTally((2, 2), placed.sides, asked)
+    tally = joint_tally(placed.sides, asked, ())
     verdicts = [tally.on_failed(node) if node in dead else tally.on_acknowledged(node) for node in asked]
     return next((verdict for verdict in verdicts if verdict != WAIT), WAIT)
 
@@ -361,10 +368,8 @@ def joint_put_of_four(dead: tuple[int, ...]) -> int:
     """Return the verdict of such a put among four nodes that are all replicas. The `dead` ones are known to be down."""
     placed = JointPlacements(chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
     assert placed.fallbacks == ()
-    tally = JointPutTally(
-        (2, 2), placed.sides, {home: home for home in placed.write_replicas if home not in dead}, dead
-    )
-    if not tally.possible():
+    tally = joint_tally(placed.sides, {home: home for home in placed.write_replicas if home not in dead}, dead)
+    if not tally.joint.suffice(tally.awaited):
         return FAIL
     return max(tally.on_acknowledged(node) for node in list(tally.awaited))
 
