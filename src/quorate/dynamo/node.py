@@ -22,7 +22,7 @@ from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum import messages as quorum_messages
 from quorate.dynamo.quorum.coordinator import Coordinator
-from quorate.dynamo.quorum.forward_target import ForwardTarget
+from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardPlainPut, ForwardReply

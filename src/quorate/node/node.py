@@ -23,7 +23,7 @@ from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.compat.per_key.acceptor import Acceptor
 from quorate.compat.per_key.settling import Settling
 from quorate.dynamo.gossip.health import Health
-from quorate.dynamo.quorum.forward_target import ForwardTarget
+from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import (
     ForwardGet,

@@ -6,7 +6,7 @@ import inspect
 from typing import Any
 
 from quorate.dynamo.quorum import coordinator
-from quorate.dynamo.quorum.forward_target import ForwardTarget
+from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_tally import FAIL, WAIT, JointPutTally
 from quorate.dynamo.quorum.replica import Replica

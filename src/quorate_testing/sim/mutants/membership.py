@@ -7,7 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.forward_target import ForwardTarget
+from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
 from quorate.dynamo.ring.transition import Stage
