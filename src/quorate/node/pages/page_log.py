@@ -2,7 +2,7 @@
 
 A write changes one row in each of up to ten pages, and the next write replaces most of them again. So a busy key gets
 one small *entry* per write, with a patch for each new page. Periodically the entries are *sealed*, or marked for
-removal, and only the pages that are still needed seconds later are built and stored (`node.pages.replica.writer`).
+removal, and only the pages that are still needed seconds later are built and stored (`replica.collector`).
 
 An entry is the number of its pages (1 byte), their ids, and a MessagePack list of their patches. The page to which a
 patch applies, its *base*, is stored or is in an earlier entry. Each page that is built is checked against its id.
@@ -115,11 +115,6 @@ class PageLog:
         """Make sure that `page` and its descendants are stored before the entries that are now sealed are removed."""
         entry = self.pages.get(page)
         if entry is not None and entry.number < self.sealed:
-            self.needed[page] = None
-
-    def need(self, page: bytes) -> None:
-        """Like `use`, but also if the entry of `page` is not sealed yet."""
-        if page in self.pages:
             self.needed[page] = None
 
     def built(self, page: bytes, stored: Find, cached: Find = _nothing) -> bytes | None:

@@ -17,7 +17,7 @@ from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait
 from quorate.node.context import NodeContext
-from quorate.node.pages.replica.logged_pin import LoggedPin
+from quorate.node.pages.replica.page_logs import LoggedPin
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep
 from quorate.node.transactions.snapshots import (
@@ -173,7 +173,7 @@ class SnapshotPins:
         if not view.serves or node.read_only_mode.broken or storage.records.damage.lost_ranges:
             return SnapshotReply(message.id, Status.NOT_READY)
         try:
-            share.pin = LoggedPin(self._ports.engine.pin(), storage.pages)
+            share.pin = LoggedPin(self._ports.engine.pin(), storage.pages.logs, storage.pages.cached)
         except Overloaded:
             return SnapshotReply(message.id, Status.OVERLOADED)
         except StorageError:

@@ -7,6 +7,10 @@ and removes all other pages, parents first. No other node is involved.
 A key is collected once the bytes written to it reach half its size, so the cost per write does not grow with the
 collection. A busy key with many small members waits longer. A slow scan of all keys with pages finds those that were
 deleted or have moved, and verifies each key once per `sweep_interval_ms`.
+
+The page logs (`page_logs`) are collected in *rounds*. A round *seals* the current entries of every log, which marks
+them for removal, and waits for `PAGES_KEPT_MS`. Then it stores the logged pages of all trees that were in use at any
+time during the wait, and removes the sealed entries.
 """
 
 from __future__ import annotations
@@ -30,7 +34,6 @@ from quorate.node.pages.page_log import LOGS
 from quorate.node.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
 from quorate.node.pages.replica.store import Guard
 from quorate.node.pages.replica.transfer import PageTransfer
-from quorate.node.pages.replica.writer import PageWriter
 from quorate.storage.commit_queue import no_waiter
 
 log: Final = logging.getLogger(__name__)
@@ -44,6 +47,8 @@ _PAUSE_MS: Final = 1.0
 _MARKED_AT_ONCE: Final = 16
 _LOG_WAITS_MAX: Final = 100
 _LOG_WAIT_MS: Final = 250
+_LOG_WORK_MAX: Final = 32
+"""How many keys, pages or entries of the logs are handled in one iteration of the event loop."""
 
 
 class PageCollector(Component):
@@ -55,6 +60,7 @@ class PageCollector(Component):
         self._transfer = transfer
         self._runs = False
         self._stopped = False
+        self._log_work = 0
         self._store.on_written = self._begin
 
     def start(self) -> None:
@@ -72,7 +78,7 @@ class PageCollector(Component):
             self._runs = True
             run(self._follow_writes())
             run(self._walk())
-            run(PageWriter(self._ports, self._store, self._held_roots, self._is_on).run())
+            run(self._empty_logs())
 
     def _is_on(self) -> bool:
         return not self._stopped and not self._read_only_mode.broken
@@ -251,3 +257,42 @@ class PageCollector(Component):
             if not count % SCAN_CHUNK_RECORDS:
                 await pause(self._ports, _PAUSE_MS)
         return False
+
+    # --- The page logs ---
+
+    async def _empty_logs(self) -> None:
+        logs = self._store.logs
+        await pause(self._ports, _PAUSE_MS)
+        while self._is_on():
+            logs.begin_round()
+            keys = list(logs.by_key)
+            for key in keys:
+                try:
+                    roots = self._held_roots(key) if self._is_on() else []
+                except StorageError:
+                    roots = list(logs.by_key[key].pages)  # The record cannot be read, so keep all its pages.
+                logs.seal(key, roots)
+                await self._pace(1)
+            await pause(self._ports, PAGES_KEPT_MS)
+            for key in keys:
+                try:
+                    await self._empty_log(key)
+                except StorageError as error:
+                    log.debug("the logged pages of %r are not stored now: %s", key, error)
+
+    async def _empty_log(self, key: bytes) -> None:
+        logs = self._store.logs
+        own = logs.by_key[key]
+        while self._is_on() and logs.by_key.get(key) is own and logs.has_older(key, own.sealed):
+            if own.needed:
+                self._store.store_needed(key)
+                await self._pace(1)
+            else:
+                self._store.remove_sealed(key, _LOG_WORK_MAX)
+                await self._pace(_LOG_WORK_MAX // 2)
+
+    async def _pace(self, work: int) -> None:
+        self._log_work += work
+        if self._log_work >= _LOG_WORK_MAX:
+            self._log_work = 0
+            await pause(self._ports, _PAUSE_MS)

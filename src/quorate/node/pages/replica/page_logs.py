@@ -1,21 +1,23 @@
 """Holds each busy key's log of changed pages (`node.pages.page_log`). Every entry is both in memory and on disk.
 
-A *round* is one pass of `writer`, which stores in full the logged pages that are still in use (`needed`). Invariants: a
-key's entries are removed newest first, and only while none of its pages is `needed`, so after a crash every patch still
-has the page that it applies to. And a logged page that a stored page refers to is always `needed`. After a restart, all
+In each *round*, `collector` stores in full the logged pages that are still in use (`needed`). Invariants: a key's
+entries are removed newest first, and only while none of its pages is `needed`, so after a crash every patch still has
+the page that it applies to. And a logged page that a stored page refers to is always `needed`. After a restart, all
 logged pages count as `needed`.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from functools import partial
 from operator import attrgetter
 from typing import Final
 
 from quorate.base.limits import PAGE_LOGS_BYTES_MAX, PAGED_KEYS_NOTED_MAX
-from quorate.base.ports import Engine, Space
-from quorate.node.pages.page_log import LOGS, LOGS_END, PageLog, entry_key, ids_in, split_entry_key
+from quorate.base.ports import Engine, Pin, Space
+from quorate.node.pages.page_log import LOGS, LOGS_END, Find, PageLog, entry_key, ids_in, split_entry_key
+from quorate.node.pages.page_set import ID_BYTES, PAGES, page_key
 from quorate.storage.commit_queue import CommitQueue
 
 _ENTRY_BYTES: Final = 150
@@ -91,10 +93,12 @@ class PageLogs:
             log.use(root)
 
     def need(self, key: bytes, roots: Iterable[bytes]) -> None:
+        """Like `PageLog.use`, but also for `roots` whose entries are not sealed yet."""
         log = self.by_key.get(key)
         if log is not None:
             for root in roots:
-                log.need(root)
+                if root in log.pages:
+                    log.needed[root] = None
 
     def seal(self, key: bytes, roots: Iterable[bytes]) -> None:
         """Mark the key's current entries for removal. Pages under `roots`, and any used from now on, will be stored
@@ -121,3 +125,33 @@ class PageLogs:
         del log.entries[begin:end]
         if not log.entries:
             del self.by_key[key]
+
+
+class LoggedPin:
+    """A `Pin` (snapshot) of the engine that also shows logged pages, but only to a scan of exactly their key."""
+
+    def __init__(self, pin: Pin, logs: PageLogs, cached: Find) -> None:
+        """`pin` must have just been taken, with no writes queued."""
+        self._pin = pin
+        self._cached = cached
+        self._logs: dict[bytes, PageLog] = {}
+        """A copy of each key's log, by the prefix of that key's pages."""
+        for key, log in logs.by_key.items():
+            own = self._logs[page_key(key)] = PageLog()
+            own.pages = log.pages.copy()
+
+    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        prefix, page = start[:-ID_BYTES], start[-ID_BYTES:]
+        log = self._logs.get(prefix) if start.startswith(PAGES) and end == start + b"\0" else None
+        if log is not None and page in log.pages:
+            encoded = self._cached(page) or log.built(page, partial(self._stored, prefix), self._cached)
+            if encoded is not None:
+                return iter([(start, encoded)])
+        return self._pin.scan(start, end)
+
+    def _stored(self, prefix: bytes, page: bytes) -> bytes | None:
+        return dict(self._pin.scan(prefix + page, prefix + page + b"\0")).get(prefix + page)
+
+    def close(self) -> None:
+        self._logs = {}
+        self._pin.close()

@@ -4,7 +4,7 @@ The latest pages of a busy key are only in its log (`page_logs`), but count as s
 which unfinished work, such as a merge in many steps, protects its trees from garbage collection. Invariants:
 - If a page is stored, so are all pages below it. Children are written first, and parents are removed first.
 - A record or hint is stored only if its roots are. So checking a root is enough.
-- `collector` and `writer` remove a page only if nothing has used it for `PAGES_KEPT_MS`.
+- `collector` removes a page only if nothing has used it for `PAGES_KEPT_MS`.
 """
 
 from __future__ import annotations
