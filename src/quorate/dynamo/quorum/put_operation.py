@@ -22,6 +22,7 @@ from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, 
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.quorum.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.records import CommitCallback
 from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, Status
 
 _OK: Final = int(Status.OK)
@@ -108,20 +109,15 @@ class PutOperation(PutTally):
         done = PutOperation.on_written if synced else _written_and_committed
         if self.placement.coordinates:
             storage.records.write(self.key, self.body, marker, False, done, self, replaced)
-        elif not self._store_as_hint(marker, synced):
+        elif not self._store_as_hint(marker, done):
             return
         if synced:
             storage.commits.wait(True, PutOperation.on_committed, self)
 
-    def _store_as_hint(self, marker: int, synced: bool) -> bool:
+    def _store_as_hint(self, marker: int, done: CommitCallback) -> bool:
         hints, replica = self.parts.storage.hints, self.plan.own_replica
         try:
-            if synced:
-                hints.keep(
-                    replica, self.key, self.body, self.flags, marker, PutOperation.on_written, self, synced=False
-                )
-            else:
-                hints.keep(replica, self.key, self.body, self.flags, marker, _written_and_committed, self)
+            hints.keep(replica, self.key, self.body, self.flags, marker, done, self, synced=False)
         except Overloaded as error:
             self.refuse(Failure("overloaded", str(error), [], error.retry_after_ms))
             return False

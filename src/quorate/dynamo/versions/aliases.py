@@ -34,17 +34,16 @@ def aliased(clock: VersionVector, siblings: list[Sibling]) -> list[Sibling]:
     for sibling in siblings:
         alias = alias_of(sibling.actor, sibling.counter)
         found.append(replace(sibling, actor=alias) if alias in clock else sibling)
-    return sorted(found, key=_dot)
+    return sorted(found, key=lambda one: one.dot)
 
 
 def restore_actors(record: Record) -> None:
     """Give the siblings of a freshly decoded record their real actors back, in place."""
-    siblings = record.siblings
     found = {}
-    for sibling in siblings:
+    for sibling in record.siblings:
         real = _with_real_actor(sibling, record.clock)
         found[real.dot] = real
-    siblings[:] = sorted(found.values(), key=_dot)
+    record.siblings[:] = [found[dot] for dot in sorted(found)]
 
 
 def _with_real_actor(sibling: Sibling, clock: VersionVector) -> Sibling:
@@ -53,7 +52,3 @@ def _with_real_actor(sibling: Sibling, clock: VersionVector) -> Sibling:
             if actor >= ALIAS_END and counter >= sibling.counter and alias_of(actor, sibling.counter) == sibling.actor:
                 return replace(sibling, actor=actor)
     return sibling
-
-
-def _dot(sibling: Sibling) -> tuple[int, int]:
-    return (sibling.actor, sibling.counter)

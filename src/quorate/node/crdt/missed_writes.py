@@ -261,9 +261,7 @@ class FirstEvent:
         for record in held:
             if not covers(record.clock, *self.dot):
                 continue
-            if change.action == ASSIGN and any(
-                element.dot == self.dot for element in elements_of(record.elements, change.name)
-            ):
+            if change.action == ASSIGN and self._has_element(record, change.name):
                 continue  # The first event's element is still there, so no assignment in this record came after it.
             dots += [dot for dot, time in self._events(change, record) if time > self.time]
         return dots

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from quorate.base.keyspace import split_storage_key
 from quorate.base.steps import Wait
-from quorate.dynamo.gossip.answers import Answers, ask
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, FLAG_REPLACES_ALL, Read, ReadReply
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.net.dispatch import Handler
@@ -112,13 +112,9 @@ async def records_after(node: NodeContext, key: bytes, writers: list[int], left_
         await Wait[None](partial(_after_own_puts, node, key, limit_ms))
     asked = [one for one in view.placement_of(key).write_replicas if one in writers and one != peers.own_number]
     version = view.version
-
-    def question(number: int) -> ReadAfterPuts:
-        return ReadAfterPuts(number, limit_ms, version, key)
-
-    answers = await Wait[Answers](partial(ask, peers, filter(peers.usable, asked), question, limit_ms))
+    question = partial(ReadAfterPuts, remaining_ms=limit_ms, ring_version=version, key=key)
     bodies = []
-    for member, answer in answers.items():
+    for member, answer in (await answers(peers, list(filter(peers.usable, asked)), question, limit_ms)).items():
         if answer.status == Status.OK and await node.storage.pages.fetched(member, key, answer.body):
             bodies.append(answer.body)
     return bodies if view.version == version else []

@@ -111,7 +111,7 @@ class ElementOperation(PendingWrite):
             return False
         is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._held)
         self._unwitnessed = self._targeted_without_replicas(bucket, placement) if is_cut_off else None
-        return not self._awaits_lease() and self._apply(bucket, placement, plan, strict)
+        return not self._awaits_lease() and self._apply(bucket, placement, plan)
 
     def _targeted_without_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
         node = self._node
@@ -122,7 +122,7 @@ class ElementOperation(PendingWrite):
             and are_out_of_reach(node, witnesses_for(node, one.request, bucket, placement, self._key, one.w), placement)
         ]
 
-    def _apply(self, bucket: BucketView, placement: Placement, plan: PutPlan, strict: bool) -> bool:
+    def _apply(self, bucket: BucketView, placement: Placement, plan: PutPlan) -> bool:
         """Compute and send the new record, or begin the step that must come first. Returns True to try again now."""
         node, key = self._node, self._key
         has_read = self._is_current or self._read_failure is not None
@@ -157,14 +157,14 @@ class ElementOperation(PendingWrite):
             self._refuse((missing, lacks_replica(node, placement)))
             return True
         if self._handover is not None and self._handover.prepares.are_due:
-            self._prepare(bucket, placement, plan, found, strict)
+            self._prepare(bucket, placement, plan, found)
         elif record is not None:
-            self._send(bucket, placement, plan, found[2], record, marker, strict)
+            self._send(bucket, placement, plan, found[2], record, marker)
         else:
-            self._confirm(bucket, placement, plan, found, strict)
+            self._confirm(bucket, placement, plan, found)
         return False
 
-    def _confirm(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous, strict: bool) -> None:
+    def _confirm(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
         """Finish a write that changes nothing. Reply once `found` includes all acknowledged writes, and W nodes hold
         it."""
         record, marker, digest = found
@@ -175,7 +175,7 @@ class ElementOperation(PendingWrite):
         elif record is None or self._replicated_digest == digest:
             self._answer(PutResult(written_context(record, key_hash(self._key)), 0))
         else:
-            self._send(bucket, placement, plan, digest, record, marker, strict)
+            self._send(bucket, placement, plan, digest, record, marker)
 
     def _after_pages(self, failure: Failure | None) -> None:
         if failure is not None:
@@ -198,14 +198,14 @@ class ElementOperation(PendingWrite):
         except (StorageError, PeerError) as error:
             self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
 
-    def _prepare(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous, strict: bool) -> None:
+    def _prepare(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
         """Have a majority store `found`, then send the popped data to the nodes that the clients are connected to. If
         this node fails, those nodes finish the removal, which works only for data that the other replicas hold."""
         record, marker, digest = found
         if record is None or self._replicated_digest == digest:
             self._send_prepares()
         else:
-            self._send(bucket, placement, plan, digest, record, marker, strict)
+            self._send(bucket, placement, plan, digest, record, marker)
 
     def _send_prepares(self) -> None:
         assert self._handover is not None
@@ -298,14 +298,7 @@ class ElementOperation(PendingWrite):
             one.answer(failure)
 
     def _send(
-        self,
-        bucket: BucketView,
-        placement: Placement,
-        plan: PutPlan,
-        replaced: int,
-        record: Record,
-        marker: int,
-        strict: bool,
+        self, bucket: BucketView, placement: Placement, plan: PutPlan, replaced: int, record: Record, marker: int
     ) -> None:
         """Have W nodes store `record`. `replaced` is the digest of this node's current record."""
         needed, requests = self._majority(placement), self._requests
@@ -315,7 +308,7 @@ class ElementOperation(PendingWrite):
         put.push, put.element_coordinator = self._push, self._usual_coordinator
         self._ask_for_missed_writes(put)
         witnessed = [one for one in requests if one not in self._unwitnessed] if self._unwitnessed else requests
-        put.require_witnesses([] if strict or self._held else witnessed, needed)
+        put.require_witnesses([] if plan.strict or self._held else witnessed, needed)
         if len(requests) == 1 and self._handover is None and not self._held:
             put.offer_early_result(requests[0])
         put.start(marker, replaced)

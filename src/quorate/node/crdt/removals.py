@@ -41,16 +41,11 @@ def is_removal(request: PutRequest) -> bool:
     if not changes:
         return request.delete
     last = changes[-1]
-    action = last.action
-    if action == CLEAR or (action == EXCHANGE and last.value is None):
+    if last.action == CLEAR or (last.action == EXCHANGE and last.value is None):
         return True
     if (len(changes) == 1 and _sets_expiry(last)) or (last.action == ADOPT and not last.name):
         return True
-    return any(_removes(change.action) and change != ONLY_IF_ABSENT for change in changes)
-
-
-def _removes(action: int) -> bool:
-    return action in (REMOVE, REMOVE_SEEN, WITHDRAW)
+    return any(change.action in (REMOVE, REMOVE_SEEN, WITHDRAW) and change != ONLY_IF_ABSENT for change in changes)
 
 
 def _sets_expiry(change: Change) -> bool:

@@ -10,6 +10,8 @@ A shard keeps its dot when it gains a reset. Resets are never removed, so two co
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from quorate.base.numbers import amount_of, total
 from quorate.base.ranges import FLOAT_MAX
 from quorate.storage.element_types import CHECKPOINTS_MAX, Checkpoint, Element, Elements, StoredValue, Sum, SumWithReset
@@ -38,7 +40,7 @@ def with_observed_reset(element: Element, earlier: Element, reset: bool) -> Elem
     if not now.reset < earlier.counter < element.counter:
         return element
     seen = (earlier.counter, earlier.time, then.total)
-    return _with_value(element, _reset_at(now, seen) if reset else _with_checkpoints(now, (seen,)))
+    return replace(element, value=_reset_at(now, seen) if reset else _with_checkpoints(now, (seen,)))
 
 
 def joined_twins(one: Element, other: Element) -> Element | None:
@@ -49,7 +51,7 @@ def joined_twins(one: Element, other: Element) -> Element | None:
     if not isinstance(one.value, SumWithReset) and not isinstance(other.value, SumWithReset):
         return None
     later = max(left, right, key=lambda value: (value.reset, value.amount))
-    return _with_value(one, _with_checkpoints(later, left.checkpoints + right.checkpoints))
+    return replace(one, value=_with_checkpoints(later, left.checkpoints + right.checkpoints))
 
 
 def without_expired(elements: Elements, since: int) -> Elements:
@@ -73,7 +75,7 @@ def _since(element: Element, since: int) -> Element:
     value = element.value
     assert isinstance(value, SumWithReset)
     expired = [one for one in value.checkpoints if one[1] < since]
-    return _with_value(element, _reset_at(value, expired[-1])) if expired else element
+    return replace(element, value=_reset_at(value, expired[-1])) if expired else element
 
 
 def _reset_at(value: SumWithReset, seen: Checkpoint) -> SumWithReset:
@@ -84,7 +86,3 @@ def _reset_at(value: SumWithReset, seen: Checkpoint) -> SumWithReset:
 def _with_checkpoints(value: SumWithReset, more: tuple[Checkpoint, ...]) -> SumWithReset:
     later = sorted({one for one in value.checkpoints + more if one[0] > value.reset})
     return SumWithReset(value.run, value.amount, value.total, value.reset, tuple(later[-CHECKPOINTS_MAX:]))
-
-
-def _with_value(element: Element, value: SumWithReset) -> Element:
-    return Element(element.name, element.actor, element.counter, element.time, value)

@@ -185,11 +185,7 @@ def for_register(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elem
     left = []
     for element in without_reset_increments(elements, resets):
         is_rest = isinstance(element.value, Sum) and shard_of(element) in resets
-        left.append(
-            Element(element.name, element.actor, element.counter, element.time, amount_in(element.value))
-            if is_rest
-            else element
-        )
+        left.append(replace(element, value=amount_in(element.value)) if is_rest else element)
     return tuple(left)
 
 

@@ -19,6 +19,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.steps import Wait
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
+from quorate.dynamo.quorum.replica import is_current
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
@@ -58,7 +59,6 @@ _NOT_RESET: Final = (
 _OK: Final = int(Status.OK)
 _NOT_READY: Final = int(Status.NOT_READY)
 _OUTBID: Final = int(Status.OUTBID)
-_STALE_RING: Final = int(Status.STALE_RING)
 _REFUSED: Final = int(Status.FENCED)
 
 
@@ -112,13 +112,8 @@ class Grantor:
         dispatch.register({LeaseAsk: self._on_ask, LeaseEnd: self._on_end, LeaseReply: dispatch.on_reply})
 
     def _on_ask(self, member: int, message: LeaseAsk, age_ms: float) -> None:
-        node = self.node
-        if message.remaining_ms <= age_ms:
-            node.ports.count("expired_requests_dropped")
-        elif message.ring_version == node.view.version:
-            node.peers.send(member, self.answer(member, message))
-        elif node.rings.admits(member, message, age_ms) is False:
-            node.peers.send(member, LeaseReply(message.id, _STALE_RING))
+        if is_current(self.node.parts, member, message, age_ms, LeaseReply):
+            self.node.peers.send(member, self.answer(member, message))
 
     def answer(self, member: int, message: LeaseAsk) -> LeaseReply:
         node, key, number = self.node, message.key, message.id

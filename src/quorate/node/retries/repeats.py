@@ -14,7 +14,6 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
-from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.new_versions import Coordinated
@@ -26,14 +25,13 @@ from quorate.node.context import NodeContext
 from quorate.node.crdt.elements import has_names
 from quorate.node.crdt.removals import overlap
 from quorate.node.crdt.rules import rules_of
-from quorate.node.expiry.unread import context_after_put
 from quorate.node.pages.puts import unread
 from quorate.node.requests import FIRST_ATTEMPT, PutRequest
 from quorate.node.retries.attempts import has_ended, has_lost
 from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.node.retries.retention import KEY_IS_FULL, has_long_list, is_full, is_long
 from quorate.node.versions.contexts import without_unseen_rounds
-from quorate.node.versions.losers import without_losers
+from quorate.node.versions.new_versions import result_of_retry
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.storage.element_types import PARTIAL
 
@@ -71,12 +69,8 @@ def judge(
     if placement.coordinates and recent.was_replaced(key, record, request):
         if record is None:
             return Failure("unknown", FORGOTTEN)
-        seen = {} if request.context is None else without_unseen_rounds(record, request.context).clock
-        since = 0 if request.context is None else request.context.since
-        result = PutResult(
-            context_after_put(unread(record, seen), seen, None, key_hash(key), since),
-            len(without_losers(record.siblings)),
-        )
+        seen = None if request.context is None else without_unseen_rounds(record, request.context)
+        result = result_of_retry(unread(record, {} if seen is None else seen.clock), seen, None, key_hash(key))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if record is not None and _stands_beside_elements(record, request):
         return Failure("unknown", FORGOTTEN)

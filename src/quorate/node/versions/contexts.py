@@ -14,7 +14,7 @@ from quorate.base.limits import (
     ENDED_MAX,
 )
 from quorate.dynamo.versions.aliases import alias_of
-from quorate.dynamo.versions.dotted_version_vectors import by_time
+from quorate.dynamo.versions.dotted_version_vectors import by_time, has_seen
 from quorate.dynamo.versions.record import (
     EMPTY_CONTEXT,
     Actor,
@@ -23,7 +23,7 @@ from quorate.dynamo.versions.record import (
     Sibling,
     VersionVector,
 )
-from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block, join
+from quorate.dynamo.versions.version_vectors import BLOCK, covers, end_of_block, join
 from quorate.node.crdt.elements import latest_time
 from quorate.node.crdt.merge import before_each, unseen_elements
 from quorate.node.retries.attempts import (
@@ -76,12 +76,10 @@ def operations_of(siblings: list[Sibling]) -> tuple[int, ...]:
 
 def without_unread_strings(seen: Context) -> Context:
     """`seen` with its clock lowered below the expired values in `Context.unread`, so that a put leaves them."""
-    return replace(seen, clock=before_last_events(seen.clock, seen.unread), unread=()) if seen.unread else seen
-
-
-def before_last_events(clock: VersionVector, actors: tuple[Actor, ...]) -> VersionVector:
-    lowered = {actor: end_of_block(counter) - BLOCK if actor in actors else counter for actor, counter in clock.items()}
-    return {actor: counter for actor, counter in lowered.items() if counter}
+    if not seen.unread:
+        return seen
+    lowered = {one: end_of_block(last) - BLOCK if one in seen.unread else last for one, last in seen.clock.items()}
+    return replace(seen, clock={actor: counter for actor, counter in lowered.items() if counter}, unread=())
 
 
 def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
@@ -130,7 +128,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
     clock = dict(record.clock)
     shown = []
     for sibling in record.siblings:
-        if end_of_block(seen.get(sibling.actor, 0)) >= sibling.counter:
+        if has_seen(seen, sibling):
             shown.append(sibling)
             continue
         before = end_of_block(sibling.counter) - BLOCK
@@ -160,13 +158,11 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
     # sibling too (`dynamo.versions.aliases`).
     unseen: list[Actor] = []
     for sibling, representative in zip(siblings, representatives(siblings), strict=True):
-        if clock.get(sibling.actor, 0) < sibling.counter and (
-            sibling.operation in known
-            or (sibling.operation and name_of_operation(sibling.operation) in known)
-            or clock.get(representative.actor, 0) >= representative.counter
-        ):
-            if sibling.actor not in unseen:
-                attempts[sibling.actor] = sibling.counter
-        elif clock.get(sibling.actor, 0) < sibling.counter:
+        if covers(clock, sibling.actor, sibling.counter):
+            continue
+        is_known = sibling.operation in known or (sibling.operation and name_of_operation(sibling.operation) in known)
+        if not (is_known or covers(clock, representative.actor, representative.counter)):
             unseen.append(sibling.actor)
+        elif sibling.actor not in unseen:
+            attempts[sibling.actor] = sibling.counter
     return Context({**clock, **attempts}, seen.time, seen.key_hash, seen.ended, seen.marks) if attempts else seen

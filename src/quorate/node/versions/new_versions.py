@@ -128,7 +128,8 @@ def _spares_strings(change: Change) -> bool:
     return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
 
 
-def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None, name: int) -> PutResult:
+def result_of_retry(record: Record, seen: Context | None, done: Sibling | None, name: int) -> PutResult:
+    """The result of a put that an earlier attempt has applied. `done` is its sibling, or None if that was replaced."""
     clock, since = ({}, 0) if seen is None else (seen.clock, seen.since)
     return PutResult(context_after_put(record, clock, done, name, since), len(without_losers(record.siblings)))
 
@@ -139,7 +140,7 @@ def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -
     if not request.repeated:
         raise CallerError(ENDED)
     seen = None if request.context is None else without_unseen_rounds(record, request.context)
-    return _result_of_retry(record, seen, None, name), encode_record(record), marker, NO_PREVIOUS, False
+    return result_of_retry(record, seen, None, name), encode_record(record), marker, NO_PREVIOUS, False
 
 
 def _is_named(own: Sibling, here: Record, told: Context) -> bool:
@@ -330,7 +331,7 @@ class NodeVersions(NewVersions):
         if seen is None and not record.elements:
             result = PutResult(client_context(record, name), len(without_losers(record.siblings)))
         else:
-            result = _result_of_retry(record, seen, done, name)
+            result = result_of_retry(record, seen, done, name)
         return result, encode_record(record), marker, NO_PREVIOUS, replaces_all
 
     def _add(
