@@ -37,7 +37,8 @@ def assert_whole(cluster: SmallCluster, node: int) -> None:
     store, key = cluster.nodes[node].storage.pages, cluster.nodes[node].pages(b"b", b"k").key
     stored = [one[-ID_BYTES:] for one in pages_of(cluster, node) if not one.startswith(LOGS)]
     claimed = {*stored, *(store.logs.by_key[key].pages if key in store.logs.by_key else ())}
-    assert claimed.issuperset(roots_in(cluster.bodies(b"k")[node - 1] or b""))
+    record = cluster.nodes[node].storage.records.read(key, remember=False)  # `cluster.bodies` would let time pass.
+    assert record is None or claimed.issuperset(roots_in(record[2]))
     for page in claimed:
         encoded = store.encoded(key, page)
         assert encoded is not None and claimed.issuperset(children_in(encoded))
