@@ -158,6 +158,7 @@ def peer_states(transport: TcpTransport) -> dict[int, dict[str, Any]]:
             "connected": connection is not None,
             "address": member.peer_address,
             "output_bytes": connection.output_bytes() if connection is not None else 0,
-            **{name: getattr(counters, name) for name in dir(counters) if not name.startswith("_")},
+            "frames_out": counters.frames_out,
+            "frames_in": counters.frames_in,
         }
     return states

@@ -52,31 +52,16 @@ __all__ = [
     "connect",
 ]
 
-_EXPORTS = {
-    "quorate.client.synchronous": ("Bucket", "Client", "Transaction", "connect"),
-    "quorate.client.values": ("Codec", "Got", "Sibling"),
-    "quorate.base.errors": (
-        "CallerError",
-        "ConditionNotMet",
-        "Forbidden",
-        "LockNotHeld",
-        "OutcomeUnknown",
-        "Overloaded",
-        "QuorateError",
-        "SiblingsError",
-        "Unavailable",
-        "WrongType",
-    ),
-}
-_MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
+_MODULE_OF = dict.fromkeys(("Bucket", "Client", "Transaction", "connect"), "quorate.client.synchronous")
+_MODULE_OF |= dict.fromkeys(("Codec", "Got", "Sibling"), "quorate.client.values")
 
 
 def __getattr__(name: str) -> Any:
     if name == "aio":
         return import_module("quorate.aio")
-    if name not in _MODULE_OF:
+    if name not in __all__:
         raise AttributeError(f"module 'quorate' has no attribute '{name}'")
-    return getattr(import_module(_MODULE_OF[name]), name)
+    return getattr(import_module(_MODULE_OF.get(name, "quorate.base.errors")), name)
 
 
 def __dir__() -> list[str]:

@@ -8,7 +8,7 @@ import urllib.request
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from quorate.adapters.metrics.series import SERIES
+from quorate.adapters.metrics import SERIES
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
 
 pytestmark = pytest.mark.integration

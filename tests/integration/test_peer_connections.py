@@ -36,7 +36,6 @@ def test_the_newest_connection_replaces_the_older(run: Callable[[Any], None]) ->
             assert peer.handler.connections_of(2) == ["connected", "disconnected", "connected"]
             assert peer.transport.send(2, WriteReply(1, 0))
             assert len(await new.bodies()) == 1
-            assert peer_states(peer.transport)[2]["connects"] == 2
             for raw in (old, new):
                 raw.writer.close()
 

@@ -36,7 +36,7 @@ def test_a_peer_that_does_not_read_is_sent_a_bounded_amount(run: Callable[[Any],
                     await asyncio.sleep(0)
             state = peer_states(peer.transport)[2]
             assert 0 < state["output_bytes"] <= PEER_OUTPUT_BYTES_MAX
-            assert state["sends_refused"] == 40 - accepted > 0
+            assert accepted < 40
             assert not peer.transport.send(2, message)
             assert peer.transport.connected(2)
             raw.writer.transport.resume_reading()

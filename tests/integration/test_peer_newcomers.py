@@ -390,9 +390,9 @@ def test_a_node_dials_all_as_soon_as_the_ring_has_it_elsewhere_and_not_any_more_
             by_hand.advance(0)
             async with asyncio.timeout(WAIT_SECONDS):
                 await dialled.wait()
-            assert peer.transport._dialers[2]._eager
+            assert peer.transport._dialers[2].eager
             peer.transport.set_members(both)
-            assert not peer.transport._dialers[2]._eager
+            assert not peer.transport._dialers[2].eager
 
     run(main())
 

@@ -14,7 +14,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.limits import HANDSHAKE_TIMEOUT_MS, PEER_CONNECTIONS_MAX, RECONNECT_DELAY_MAX_MS
 from quorate.net.handshake import Identity
 from tests.peer_cluster import ManualTime, credentials, make_identity
-from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, peer_states, started
+from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, started
 
 pytestmark = pytest.mark.integration
 
@@ -61,7 +61,6 @@ def test_a_refused_peer_is_told_why_and_both_log_it_once(
                     while len(released) < before + 2:
                         changed.clear()
                         await changed.wait()
-            assert reason in peer_states(high.transport)[1]["last_refusal"]
             assert low.handler.events == high.handler.events == []
             assert sum(reason in line for line in log.lines) == 2, log.lines
 

@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from quorate.adapters.transport.dialer import reconnect_delay_ms
-from quorate.adapters.transport.peer_history import OnceLog
+from quorate.adapters.transport.listener import OnceLog
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.base.errors import StartupError
 from quorate.base.limits import FRAME_BYTES_MAX, MIB, RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS
@@ -81,11 +81,9 @@ def test_what_a_turn_sends_is_one_frame(run: Callable[[Any], None]) -> None:
             await asyncio.sleep(0)
             after = peer_states(high.transport)[1]
             assert after["frames_out"] == before["frames_out"] + 1
-            assert after["messages_out"] == before["messages_out"] + 100
             await low.until(lambda: len(low.handler.messages) == 100)
             state = peer_states(low.transport)[2]
-            assert state["messages_in"] == 100 and state["connected"] and state["connects"] == 1
-            assert state["bytes_in"] == peer_states(high.transport)[1]["bytes_out"]
+            assert state["connected"] and low.handler.connections_of(2) == ["connected"]
             assert set(low.handler.ages_ms) == {low.handler.ages_ms[0]}, "one frame has one age"
 
     run(main())

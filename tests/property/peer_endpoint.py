@@ -7,8 +7,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from quorate.adapters.transport.connection import PeerConnection
-from quorate.adapters.transport.peer_history import PeerCounters
+from quorate.adapters.transport.connection import PeerConnection, PeerCounters
 from quorate.base.errors import PeerError
 from quorate.base.limits import FRAME_BYTES_MAX
 from quorate.base.members import Member

@@ -6,7 +6,7 @@ from typing import Final
 
 from tools.reference.markdown import document, table
 
-from quorate.adapters.metrics.series import SERIES, Series
+from quorate.adapters.metrics import SERIES, Series
 
 _INTRODUCTION: Final = """
 Every node serves these series at `GET /metrics` on its HTTP port, in the Prometheus text format.

@@ -23,6 +23,8 @@ import os
 import socket
 import time
 from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -33,8 +35,7 @@ from quorate import __version__
 from quorate._compiled import BUILD
 from quorate._platform import allow_open_files, memory_bytes
 from quorate._process import settle_allocator, settle_garbage_collector
-from quorate.adapters.metrics.registry import Metrics
-from quorate.adapters.metrics.series import Facts
+from quorate.adapters.metrics import Facts, Metrics
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
 from quorate.adapters.storage.failures import damaged_store
 from quorate.adapters.transport.tcp import TcpTransport
@@ -48,7 +49,6 @@ from quorate.base.limits import (
     HTTP_CONNECTIONS_MAX,
     PEER_CONNECTIONS_MAX,
 )
-from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Clock, Engine
@@ -60,7 +60,7 @@ from quorate.node.membership.plans.losses import listed
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.server.backups.service import BackupService
-from quorate.server.cluster.identity import Standing, establish, identify, refuse_retired
+from quorate.server.cluster.identity import establish, identify, refuse_retired
 from quorate.server.cluster.joining import check_membership, wait_to_be_joined
 from quorate.server.cluster.ring_followers import RingCopy, SecretsInUse, credentials_of
 from quorate.server.configuration import NodeConfiguration, cache_bytes
@@ -112,119 +112,89 @@ def run_node(
             log_as(configuration, identity.name, attached)
         upgrade_directory(configuration, locked)
 
-    directory = DataDirectory.open(Path(configuration.data), prepare=upgrade)
     healing: StoreHealing | None = None
-
-    def process(standing: Standing, tls: ClientTls | None) -> NodeProcess:
-        nonlocal healing
-        if standing.identity.engine != "memory":
-            from quorate.server.directory import healing as module  # noqa: PLC0415 - loads RocksDB
-
-            healing = healing or module.StoreHealing(directory.store_path)
-            healing.alone = len(standing.cluster.ring.members) == 1
-        parts = (wrap_engine, clock, supervised, load, tls, healing)
-        return NodeProcess(configuration, standing, directory, attached, *parts)
-
-    try:
+    with closing(DataDirectory.open(Path(configuration.data), prepare=upgrade)) as directory:
         while True:
+            options = (attached, wrap_engine, clock or SystemClock(), supervised, load)
+            process = NodeProcess(configuration, directory, *options, healing)
             try:
-                return _start(configuration, directory, attached, process)
+                return process.start()
             except DamagedStore as damage:
+                healing = process.healing
                 assert healing is not None, "only a store on a disk can be damaged"
                 healing.rebuild(damage)
             # Let the garbage collector free the stopped node's objects, or its caches would stay in memory.
             gc.unfreeze()
-    finally:
-        directory.close()
 
 
-def _start(
-    configuration: NodeConfiguration,
-    directory: DataDirectory,
-    attached: bool,
-    process: Callable[[Standing, ClientTls | None], NodeProcess],
-) -> int:
-    """Run the node once; returns the exit code. Raises `DamagedStore`."""
-    refuse_retired(directory.path)
-    is_new = directory.identity() is None
-    settled = settle_addresses(configuration, is_new)
-    others = configuration.join or configuration.peers
-    joins = bool(others) and is_new
-    joined = wait_to_be_joined(settled, directory, attached) if joins else None
-    if joins and joined is None:
-        return 0
-    standing = identify(settled, directory, joined)
-    log_as(configuration, standing.identity.name, attached)
-    tls = ClientTls.configured(configuration)
-    if others and not joins:
-        tls_of_peers, secret = peer_tls(configuration), configuration.secret
-        check_membership(others, standing.identity, standing.cluster, tls_of_peers, secret)
-    # Only test that the peer port is free, as the transport binds it later. Early peers would wait in an unserved
-    # queue.
-    bind(standing.listen["peer"], "peer").close()
-    with bind(standing.listen["client"], "client") as clients, bind(standing.listen["http"], "HTTP client") as web:
-        for warning in standing.warnings:
-            log.warning("%s", warning)
-        if tls is not None and (fault := tls.fault(standing.own.client_address, standing.own.http_address)):
-            log.warning("%s", fault)
-        establish(standing, directory)
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(process(standing, tls).run(clients, web))
-
-
+@dataclass(repr=False)
 class NodeProcess:
-    """Builds the parts of a running node, serves, and shuts them down in reverse order."""
+    """Builds the parts of a node, serves, and shuts them down in reverse order. `run_node` describes the options."""
 
-    def __init__(
-        self,
-        configuration: NodeConfiguration,
-        standing: Standing,
-        directory: DataDirectory,
-        attached: bool,
-        wrap_engine: Callable[[Engine], Engine] | None = None,
-        clock: Clock | None = None,
-        supervised: bool = False,
-        load: Callable[[], NodeConfiguration] | None = None,
-        tls: ClientTls | None = None,
-        healing: StoreHealing | None = None,
-    ) -> None:
-        self._tls = tls
-        self._healing = healing
-        """The healer of a damaged store, or None with the memory engine."""
-        self._peer_certificate = PeerCertificate(configuration)
-        self._tasks: list[asyncio.Task[None]] = []
-        self._supervised = supervised
-        self._supervision: Supervision | None = None
-        self._configuration = configuration
-        self._reloading = Reloading(configuration, load)
-        self._reloading.apply.append(lambda now: log_as(now, standing.identity.name, attached))
-        self._standing = standing
-        self._directory = directory
-        self._attached = attached
-        self._wrap_engine = wrap_engine
-        self._clock = clock or SystemClock()
-        self._cache_bytes = cache_bytes(configuration.cache_bytes_max, memory_bytes())
-        self._events = EventWriter(standing.identity.name)
-        self._stopping: asyncio.Event
-        self._exit_code = 0
-        self._store: RocksDbEngine | None = None
-        self._compactor: Compactor | None = None
+    configuration: NodeConfiguration
+    directory: DataDirectory
+    attached: bool
+    wrap_engine: Callable[[Engine], Engine] | None
+    clock: Clock
+    supervised: bool
+    load: Callable[[], NodeConfiguration] | None
+    healing: StoreHealing | None
+    """The healer of a damaged store, which outlives restarts of the node. None with the memory engine."""
+    _supervision: Supervision | None = None
+    _store: RocksDbEngine | None = None
+    _compactor: Compactor | None = None
+    _tasks: list[asyncio.Task[None]] = field(default_factory=list)
+    _stopping: asyncio.Event = field(default_factory=asyncio.Event)
+    _exit_code: int = 0
 
-    async def run(self, clients: socket.socket, web: socket.socket) -> int:
-        """Serve until the process is stopped; returns the exit code. Raises `DamagedStore`."""
-        self._stopping = asyncio.Event()
+    def start(self) -> int:
+        """Run the node once; returns the exit code. Raises `DamagedStore`."""
+        configuration, directory = self.configuration, self.directory
+        refuse_retired(directory.path)
+        is_new = directory.identity() is None
+        settled = settle_addresses(configuration, is_new)
+        others = configuration.join or configuration.peers
+        joins = bool(others) and is_new
+        joined = wait_to_be_joined(settled, directory, self.attached) if joins else None
+        if joins and joined is None:
+            return 0
+        standing = self._standing = identify(settled, directory, joined)
+        log_as(configuration, standing.identity.name, self.attached)
+        tls = self._tls = ClientTls.configured(configuration)
+        if others and not joins:
+            check_membership(others, standing.identity, standing.cluster, peer_tls(configuration), configuration.secret)
+        # The transport binds the peer port later. If it were kept open now, early peers would wait in its queue.
+        bind(standing.listen["peer"], "peer").close()
+        with bind(standing.listen["client"], "client") as clients, bind(standing.listen["http"], "HTTP client") as web:
+            for warning in standing.warnings:
+                log.warning("%s", warning)
+            if tls is not None and (fault := tls.fault(standing.own.client_address, standing.own.http_address)):
+                log.warning("%s", fault)
+            establish(standing, directory)
+            self._peer_certificate = PeerCertificate(configuration)
+            self._reloading = Reloading(configuration, self.load)
+            self._reloading.apply.append(lambda now: log_as(now, standing.identity.name, self.attached))
+            self._cache_bytes = cache_bytes(configuration.cache_bytes_max, memory_bytes())
+            self._events = EventWriter(standing.identity.name)
+            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+                return runner.run(self._run(clients, web))
+
+    async def _run(self, clients: socket.socket, web: socket.socket) -> int:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(_log_exception)
-        watch_stop(loop, self._stopping, self._attached, self._on_line, self._reloading.reload)
-        self._files = raise_file_limit()
-        scheduler = LoopScheduler(loop)
-        engine = self._open_engine(scheduler)
-        if self._wrap_engine is not None:
-            engine = self._wrap_engine(engine)
+        watch_stop(loop, self._stopping, self.attached, self._on_line, self._reloading.reload)
+        self._files = allow_open_files(FILES_WANTED)
+        if self._files < FILES_WANTED:
+            text = "the limit of open files is %d, and %d are recommended. Raise it with `ulimit -n`"
+            log.warning(text, self._files, FILES_WANTED)
+        self._scheduler = scheduler = LoopScheduler(loop)
+        engine = self._open_engine()
+        if self.wrap_engine is not None:
+            engine = self.wrap_engine(engine)
         try:
-            await self._serve(loop, scheduler, engine, clients, web)
+            await self._serve(engine, clients, web)
         except DamagedBlock as error:
-            raise damaged_store(self._directory.store_path, str(error.__cause__ or error)) from None
+            raise damaged_store(self.directory.store_path, str(error.__cause__ or error)) from None
         finally:
             for task in self._tasks:
                 task.cancel()
@@ -235,28 +205,21 @@ class NodeProcess:
                 engine.close()
             except StorageError as error:
                 log.error("the store did not close cleanly: %s", error)
-                if self._healing is None or not self._healing.found:
+                if self.healing is None or not self.healing.found:
                     raise
-        if self._healing is not None and self._healing.found:
-            raise damaged_store(self._directory.store_path, self._healing.found)
+        if self.healing is not None and self.healing.found:
+            raise damaged_store(self.directory.store_path, self.healing.found)
         log.info("stopped")
         self._events.emit("stopped")
         return self._exit_code
 
-    async def _serve(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        scheduler: LoopScheduler,
-        engine: Engine,
-        clients: socket.socket,
-        web: socket.socket,
-    ) -> None:
-        clock, rng = self._clock, SystemRng()
-        transport = self._make_transport(clock, scheduler, rng)
-        node = self._make_node(engine, transport, clock, scheduler, rng)
-        if self._supervised:
+    async def _serve(self, engine: Engine, clients: socket.socket, web: socket.socket) -> None:
+        rng = SystemRng()
+        transport = self._make_transport(rng)
+        node = self._make_node(engine, transport, rng)
+        if self.supervised:
             name = self._standing.identity.name
-            self._supervision = Supervision(name, self._events.emit, scheduler, transport.cut_off)
+            self._supervision = Supervision(name, self._events.emit, self._scheduler, transport.cut_off)
         self._check_store(node)
         self._follow_level(node, transport)
         node.on_refused = lambda reason: self._on_refused(node, reason)
@@ -267,19 +230,21 @@ class NodeProcess:
             return
         copy = self._follow_ring(node, transport)
         await copy.written()
-        if self._attached:
+        if self.attached:
             node.on_peers_changed = lambda: self._report_peers(node)
         node.when_serving(lambda: self._on_serving(node))
-        backups = self._make_backups(node, scheduler)
-        resp, http = self._make_interfaces(node, clock, scheduler, backups)
+        backups = self._make_backups(node)
+        resp, http = self._make_interfaces(node, backups)
         self._make_changeable(node, resp, http)
         recorder = _record_activity(node, resp, http, backups)
-        lag = LoopLag(loop)
+        lag = LoopLag(asyncio.get_running_loop())
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
         # These block the event loop, so they run before peers can send requests.
         settle_garbage_collector()
         settle_allocator()
-        await self._connect_peers(node, transport)
+        transport.set_members(node.ring().members, node.ring().departed)
+        await transport.start()
+        await wait_for_peers(node, self._stopping)
         connect, waiting = cast(Callable[[], asyncio.Protocol], resp.connect), min(BACKLOG, self._files // 4)
         client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
         web_server = await open_port("http", web, http, min(BACKLOG, self._files // 32), self._tls, node.count)
@@ -294,16 +259,11 @@ class NodeProcess:
         await copy.written()
         node.stop()  # Stop the node last, so that no write changes the store after it has saved its hash trees.
 
-    async def _connect_peers(self, node: Node, transport: TcpTransport) -> None:
-        transport.set_members(node.ring().members, node.ring().departed)
-        await transport.start()
-        await wait_for_peers(node, self._stopping)
-
     def _watch_store(self, node: Node) -> None:
-        if self._store is not None and self._healing is not None:
-            self._healing.begin(node)
+        if self._store is not None and self.healing is not None:
+            self.healing.begin(node)
             self._tasks += [
-                asyncio.create_task(self._healing.watch(node, self._store, self._stopping)),
+                asyncio.create_task(self.healing.watch(node, self._store, self._stopping)),
                 asyncio.create_task(follow_backlog(node, self._store.write_backlog)),
             ]
 
@@ -316,7 +276,7 @@ class NodeProcess:
         required = self._standing.identity.feature_level
         transport.require_level(required)
 
-        def follow() -> None:
+        def follow(_ring: object) -> None:
             nonlocal required
             level = node.view.metadata.level
             transport.admit_lower_levels(node.view.metadata.migration is msgspec.UNSET)
@@ -324,11 +284,11 @@ class NodeProcess:
                 required = level
                 transport.require_level(level)
                 try:
-                    self._directory.require_level(level)
+                    self.directory.require_level(level)
                 except StartupError as error:
                     node.on_disk_failed(StorageError(str(error)))
 
-        node.watch_ring(lambda _ring: follow())
+        node.watch_ring(follow)
 
     def _follow_ring(self, node: Node, transport: TcpTransport) -> RingCopy:
         """Store each new ring in the cluster file, and pass new secrets and renewed certificates to the transport."""
@@ -336,10 +296,10 @@ class NodeProcess:
         self._reloading.read_files.append(self._peer_certificate.reload)
         self._tasks.append(asyncio.create_task(self._peer_certificate.follow_files()))
         node.watch_ring(
-            SecretsInUse(self._configuration.secret, self._configuration.data, transport.use_credentials).on_ring
+            SecretsInUse(self.configuration.secret, self.configuration.data, transport.use_credentials).on_ring
         )
-        shared = self._configuration.cluster if self._supervised else ""
-        copy = RingCopy(self._directory, self._standing.cluster, self._standing.identity.number, shared)
+        shared = self.configuration.cluster if self.supervised else ""
+        copy = RingCopy(self.directory, self._standing.cluster, self._standing.identity.number, shared)
         node.watch_ring(copy.on_ring)
         return copy
 
@@ -363,29 +323,28 @@ class NodeProcess:
 
     def _on_serving(self, node: WatchedNode) -> None:
         node.on_peers_changed()
-        self._reloading.member = lambda: _member_of(node)
+        number = node.self_number()
+        self._reloading.member = lambda: next((one for one in node.ring().members if one.number == number), None)
         self._reloading.check_labels()
 
     def _on_line(self, line: bytes) -> None:
         if self._supervision is not None:
             self._supervision.on_line(line)
 
-    def _make_node(
-        self, engine: Engine, transport: TcpTransport, clock: Clock, scheduler: LoopScheduler, rng: SystemRng
-    ) -> WatchedNode:
+    def _make_node(self, engine: Engine, transport: TcpTransport, rng: SystemRng) -> WatchedNode:
         options = NodeOptions(
-            value_bytes_max=self._configuration.value_bytes_max,
-            clock_skew_max_ms=self._configuration.clock_skew_max_ms,
+            value_bytes_max=self.configuration.value_bytes_max,
+            clock_skew_max_ms=self.configuration.clock_skew_max_ms,
             clock_check_interval_ms=CLOCK_CHECK_INTERVAL_MS,
-            request_timeout_ms=self._configuration.request_timeout_ms,
-            transfer_percent=self._configuration.transfer_percent,
-            sync_transactions=self._configuration.sync_transactions,
+            request_timeout_ms=self.configuration.request_timeout_ms,
+            transfer_percent=self.configuration.transfer_percent,
+            sync_transactions=self.configuration.sync_transactions,
             grace_ms=self._standing.cluster.grace_s * 1000,
             record_cache_bytes=self._cache_bytes.records,
-            accept_partial_transactions=self._configuration.accept_partial_transactions,
+            accept_partial_transactions=self.configuration.accept_partial_transactions,
         )
         node = WatchedNode(
-            Ports(self._standing.identity.number, engine, transport, clock, scheduler, rng, options),
+            Ports(self._standing.identity.number, engine, transport, self.clock, self._scheduler, rng, options),
             founding=self._standing.cluster.founding(),
             newborn=self._standing.newborn,
             new_cluster=self._standing.new_cluster,
@@ -403,22 +362,20 @@ class NodeProcess:
             node.sweep.on_pass = self._compactor.on_sweep
             self._compactor.start(lambda: node.read_only_mode.broken)
 
-    def _make_backups(self, node: Node, scheduler: LoopScheduler) -> BackupService | None:
+    def _make_backups(self, node: Node) -> BackupService | None:
         if self._store is None:
             return None
-        return BackupService(self._standing.identity, node, self._store.copy_to, self._directory, scheduler)
+        return BackupService(self._standing.identity, node, self._store.copy_to, self.directory, self._scheduler)
 
-    def _make_interfaces(
-        self, node: Node, clock: Clock, scheduler: LoopScheduler, backups: BackupService | None
-    ) -> tuple[RespServer, HttpServer]:
-        own = self._standing.own
+    def _make_interfaces(self, node: Node, backups: BackupService | None) -> tuple[RespServer, HttpServer]:
+        own, clock, scheduler = self._standing.own, self.clock, self._scheduler
         logins = make_logins(node, clock, scheduler, self._standing.cluster.password)
         resp = RespServer(
             node,
             clock,
             scheduler,
             logins=logins,
-            value_bytes_max=self._configuration.value_bytes_max,
+            value_bytes_max=self.configuration.value_bytes_max,
             # With a low file limit, clients get half of the descriptors and refused ones a quarter, so the store keeps
             # its share.
             connections_max=min(CLIENT_CONNECTIONS_MAX, self._files // 2),
@@ -426,8 +383,8 @@ class NodeProcess:
             memory=node.load.memory,
             first_release_names=node.view.metadata.first_release_names,
         )
-        resp.configured_as_redis = self._configuration.as_redis
-        if (self._configuration.kv_get_elements or (3 if self._standing.identity.from_first_release else 4)) == 3:
+        resp.configured_as_redis = self.configuration.as_redis
+        if (self.configuration.kv_get_elements or (3 if self._standing.identity.from_first_release else 4)) == 3:
             resp.presumed_release = first_release.PRESUMED_FIRST
         http = HttpServer(
             node,
@@ -435,10 +392,10 @@ class NodeProcess:
             scheduler,
             logins=logins,
             addresses=[self._standing.listen["http"], own.http_address, own.client_address, own.peer_address],
-            names=self._configuration.http_hosts,
+            names=self.configuration.http_hosts,
             assets=load_assets(),
             local=self._supervision,
-            value_bytes_max=self._configuration.value_bytes_max,
+            value_bytes_max=self.configuration.value_bytes_max,
             # HTTP gets half of the remaining quarter of the descriptors, which leaves the rest for the store and the
             # peers.
             connections_max=min(HTTP_CONNECTIONS_MAX, self._files // 8),
@@ -469,12 +426,12 @@ class NodeProcess:
             compactions=0 if self._compactor is None else self._compactor.compactions,
             certificate_expires_s=None if self._tls is None else self._tls.certificate.expires_s,
             peer_certificate_expires_s=None if peer_valid_s is None else peer_valid_s[1],
-            store_rebuilt_s=None if self._healing is None else self._healing.rebuilt_s,
+            store_rebuilt_s=None if self.healing is None else self.healing.rebuilt_s,
             unencrypted=sum(not client.encrypted for client in resp.connections.values())
             + sum(not client.encrypted for client in http.clients),
         )
 
-    def _make_transport(self, clock: Clock, scheduler: LoopScheduler, rng: SystemRng) -> TcpTransport:
+    def _make_transport(self, rng: SystemRng) -> TcpTransport:
         identity, cluster = self._standing.identity, self._standing.cluster
         return TcpTransport(
             identity=PeerIdentity(identity.cluster_id, identity.number, identity.node_id, identity.name),
@@ -482,20 +439,24 @@ class NodeProcess:
             tls=self._peer_certificate.tls,
             codec=CODEC,
             members=cluster.ring.members,
-            clock=clock,
+            clock=self.clock,
             rng=rng,
-            scheduler=scheduler,
+            scheduler=self._scheduler,
             bind_address=self._standing.listen["peer"],
             advertised_address=self._standing.own.peer_address,
-            meeting_addresses=self._configuration.join or self._configuration.peers,
+            meeting_addresses=self.configuration.join or self.configuration.peers,
         )
 
-    def _open_engine(self, scheduler: LoopScheduler) -> Engine:
-        if self._healing is None:
+    def _open_engine(self) -> Engine:
+        if self._standing.identity.engine == "memory":
             from quorate.adapters.storage.memory import MemoryEngine  # noqa: PLC0415 - only one engine is paid for
 
-            return MemoryEngine(scheduler)
-        self._store = self._healing.open(scheduler.deliver, self._cache_bytes.blocks)
+            return MemoryEngine(self._scheduler)
+        from quorate.server.directory.healing import StoreHealing  # noqa: PLC0415 - loads RocksDB
+
+        self.healing = self.healing or StoreHealing(self.directory.store_path)
+        self.healing.alone = len(self._standing.cluster.ring.members) == 1
+        self._store = self.healing.open(self._scheduler.deliver, self._cache_bytes.blocks)
         self._compactor = Compactor(self._store.space())
         return self._store
 
@@ -508,7 +469,7 @@ class NodeProcess:
         ids = {gone.number: gone.id for gone in ring.departed} | {member.number: member.id for member in ring.members}
         if ring.cluster_id != identity.cluster_id or ids.get(identity.number, identity.node_id) != identity.node_id:
             raise StartupError(
-                f"the store in {self._directory.store_path} belongs to another node or cluster than identity.json "
+                f"the store in {self.directory.store_path} belongs to another node or cluster than identity.json "
                 "says; put back what was moved, or give another --data directory"
             )
 
@@ -521,7 +482,7 @@ class NodeProcess:
         reason = f"has left cluster {ring.cluster_id}" if left else "was never joined: its plan was taken back"
         at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         try:
-            self._directory.retire(Retirement(identity.name, reason, at))
+            self.directory.retire(Retirement(identity.name, reason, at))
         except StartupError as error:
             log.error("%s", error)
             self._exit_code = 1
@@ -537,7 +498,7 @@ class NodeProcess:
             "this node was given up, and stops. It has handed over all its data except %s, where that could apply part"
             " of a transaction. Those keys stay in %s. To hand them over regardless, start the node with"
             " --accept-partial-transactions. Otherwise erase the directory",
-            *(listed(buckets), self._directory.path),
+            *(listed(buckets), self.directory.path),
         )
         self._events.emit("withheld", buckets=[bucket.decode(errors="backslashreplace") for bucket in buckets])
         self._stopping.set()
@@ -560,7 +521,7 @@ class NodeProcess:
             "quorate %s (%s), node %s of cluster %s: clients %s, HTTP %s, peers %s, data %s (%s)",
             *(__version__, BUILD, identity.name, identity.cluster_id),
             *(listen[what] for what in ("client", "http", "peer")),
-            self._directory.path,
+            self.directory.path,
             identity.engine,
         )
         self._events.emit(
@@ -568,7 +529,7 @@ class NodeProcess:
             pid=os.getpid(),
             node_id=identity.node_id,
             cluster_id=identity.cluster_id,
-            data=str(self._directory.path),
+            data=str(self.directory.path),
             engine=identity.engine,
             **listen,
         )
@@ -595,19 +556,6 @@ def _record_activity(node: Node, resp: RespServer, http: HttpServer, backups: Ba
     resp.activity = http.activity = recorder.reports
     resp.measures, http.command_log = node.measures, resp.command_log
     return recorder
-
-
-def _member_of(node: Node) -> Member | None:
-    return next((member for member in node.ring().members if member.number == node.self_number()), None)
-
-
-def raise_file_limit() -> int:
-    wanted = allow_open_files(FILES_WANTED)
-    if wanted < FILES_WANTED:
-        log.warning(
-            "the limit of open files is %d, and %d are recommended. Raise it with `ulimit -n`", wanted, FILES_WANTED
-        )
-    return wanted
 
 
 def _log_exception(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

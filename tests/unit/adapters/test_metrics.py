@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from quorate.adapters.metrics.registry import Metrics
-from quorate.adapters.metrics.series import SERIES, Facts
+from quorate.adapters.metrics import SERIES, Facts, Metrics
 from quorate.base.measures import BUCKETS, LatencyHistogram, Measures
 
 DEPLOY = Path(__file__).parents[3] / "deploy"

@@ -13,7 +13,7 @@ import pytest
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from tools.reference import FILES, ROOT, configuration, grafana
 
-from quorate.adapters.metrics.series import SERIES
+from quorate.adapters.metrics import SERIES
 from quorate.base.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
 from quorate.server.configuration import NodeConfiguration, load_configuration
 

@@ -16,6 +16,7 @@ from typing import Final
 
 from quorate._platform import deleted_open_file, sync_file
 from quorate.adapters.storage.rocksdb_open import manifest_of
+from quorate.adapters.storage.rocksdb_space import size_or_zero
 from quorate.base.errors import StorageError
 
 _REMEDY: Final = (
@@ -60,9 +61,9 @@ def _place(path: Path) -> tuple[int, int]:
 
 def broken_files(database: Path, tables: Mapping[str, int]) -> list[str]:
     """Return the files that are missing or differ from their size in `tables`. Blocks, and raises `OSError`."""
-    broken = [name for name, size in tables.items() if _size(database / name) != size]
+    broken = [name for name, size in tables.items() if size_or_zero(database / name) != size]
     manifest = manifest_of(database)
-    if manifest is None or not _size(manifest):
+    if manifest is None or not size_or_zero(manifest):
         broken.append("CURRENT" if manifest is None else manifest.name)
     return broken if any(database.glob("*.log")) else [*broken, "the log"]
 
@@ -82,10 +83,3 @@ def put_back(table: Path) -> bool:
         return True
     temporary.unlink(missing_ok=True)
     return False
-
-
-def _size(file: Path) -> int | None:
-    try:
-        return file.stat().st_size
-    except FileNotFoundError:
-        return None

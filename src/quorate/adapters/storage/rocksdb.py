@@ -111,11 +111,6 @@ class RocksDbEngine:
     def report(self) -> OpenReport:
         return self._report
 
-    @property
-    def syncs(self) -> int:
-        """The number of log syncs so far. One of them can serve many calls of `sync`."""
-        return self._syncer.syncs
-
     def get(self, space: Space, key: bytes) -> bytes | None:
         try:
             return self._getters[space](key)

@@ -93,11 +93,6 @@ def options_for(
     """Return the options of a database, and those of its column families by name. All share one block cache."""
     cache = Cache(cache_bytes)
     families = {name: family_options(cache, write_buffer_bytes) for name in FAMILY_NAMES.values()}
-    return database_options(cache, write_buffer_bytes, recovery_mode), families
-
-
-def database_options(cache: Cache, write_buffer_bytes: int, recovery_mode: DBRecoveryMode) -> Options:
-    """Options of the database as a whole, and of its default family."""
     options = family_options(cache, write_buffer_bytes)
     options.create_if_missing(True)
     options.create_missing_column_families(True)
@@ -118,7 +113,7 @@ def database_options(cache: Cache, write_buffer_bytes: int, recovery_mode: DBRec
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     options.set_skip_stats_update_on_db_open(True)
-    return options
+    return options, families
 
 
 def family_options(cache: Cache, write_buffer_bytes: int) -> Options:

@@ -54,7 +54,7 @@ class RocksDbSpace:
 
             return Usage(
                 table_bytes=sum(table["size"] for table in tables),
-                log_bytes=sum(map(_size_bytes, self._path.glob("*.log"))),
+                log_bytes=sum(map(size_or_zero, self._path.glob("*.log"))),
                 entries=sum(table["num_entries"] for table in tables) + counted("entries"),
                 removals=sum(table["num_deletions"] for table in tables) + counted("deletes"),
                 writes=data.latest_sequence_number(),
@@ -132,7 +132,7 @@ def compact_range(
         raise OSError("a merge of files has failed; RocksDB's file LOG has the cause")
 
 
-def _size_bytes(path: Path) -> int:
+def size_or_zero(path: Path) -> int:
     try:
         return path.stat().st_size
     except FileNotFoundError:

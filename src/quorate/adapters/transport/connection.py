@@ -29,7 +29,6 @@ from msgspec.structs import replace
 
 from quorate._platform import set_socket_option
 from quorate.adapters.transport.candidate_proof import checked, proven_key
-from quorate.adapters.transport.peer_history import PeerCounters
 from quorate.adapters.transport.tls import channel_of
 from quorate.base.errors import PeerError
 from quorate.base.limits import (
@@ -44,15 +43,9 @@ from quorate.base.members import Member
 from quorate.base.ports import Cancellable, Clock, PeerHandler, Scheduler
 from quorate.net.address import join_address
 from quorate.net.age import FrameAge
-from quorate.net.codec import (
-    LARGE_BODY_BYTES,
-    MESSAGE_BYTES_MAX,
-    PING,
-    Codec,
-    encode_messages,
-)
+from quorate.net.codec import LARGE_BODY_BYTES, MESSAGE_BYTES_MAX, PING, Codec, encode_messages
 from quorate.net.compression import COMPRESSED, Compressor, expanded
-from quorate.net.framing import BODY_BYTES_MAX, HEADER_BYTES, Body, FrameReader, frame_header
+from quorate.net.framing import BODY_BYTES_MAX, Body, FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply
@@ -63,6 +56,14 @@ _PIECE_BYTES: Final = 128 * 1024
 frame."""
 
 log: Final = logging.getLogger("quorate.peer")
+
+
+class PeerCounters:
+    """The frames of all connections with one peer since this node started."""
+
+    def __init__(self) -> None:
+        self.frames_in = 0
+        self.frames_out = 0
 
 
 class ConnectionOwner(Protocol):
@@ -168,7 +169,6 @@ class PeerConnection:
     def data_received(self, data: bytes) -> None:
         self._silent_ticks = 0
         self.received_ms = self._monotonic_ms()
-        self.counters.bytes_in += len(data)
         try:
             for sent_ms, body in self._reader.frames(data):
                 self._on_frame(sent_ms, body)
@@ -257,7 +257,6 @@ class PeerConnection:
         if len(body) > BODY_BYTES_MAX:
             self._write_split(queue)
         else:
-            self.counters.messages_out += len(queue)
             self._write(body)
 
     def tick(self) -> None:
@@ -320,9 +319,9 @@ class PeerConnection:
         for message in self._codec.decode(body):
             if type(message) is not Candidacy:
                 raise PeerError(f"a candidate sent a {type(message).__name__}, which only members may")
-            if self.counters.messages_in:
+            if self.counters.frames_in:
                 raise PeerError("a candidate asked more than once on its connection")
-            self.counters.messages_in = 1
+            self.counters.frames_in = 1
             try:
                 self._on_candidacy(replace(message, key=proven_key(message.key, self._channel)), self._answer)
             except Exception:
@@ -357,7 +356,6 @@ class PeerConnection:
             self._deliver([message], age_ms)
 
     def _deliver(self, messages: list[PeerMessage], age_ms: float) -> None:
-        self.counters.messages_in += len(messages)
         # `end` empties this list, so that nothing is delivered after `on_disconnected`.
         self._delivering = messages
         on_message, member = self._on_message, self.member
@@ -385,9 +383,7 @@ class PeerConnection:
         else:
             self._hold(header, body)
         self._room_bytes = min(PEER_OUTPUT_BYTES_MAX - self._written_bytes(), MESSAGE_BYTES_MAX)
-        counters = self.counters
-        counters.frames_out += 1
-        counters.bytes_out += HEADER_BYTES + size
+        self.counters.frames_out += 1
 
     def _hold(self, header: bytes, body: bytes) -> None:
         """Queue a frame in pieces behind those that are waiting, and write as many as the socket takes."""
@@ -420,7 +416,6 @@ class PeerConnection:
             if len(body) > BODY_BYTES_MAX:
                 self._write_split(part)
             else:
-                self.counters.messages_out += len(part)
                 self._write(body)
 
     def _make_room(self, queued_bytes: int, weight: int) -> bool:
@@ -430,7 +425,6 @@ class PeerConnection:
             log.error("a message of %d bytes for member %d fits in no frame; it is not sent", weight, self.member)
         elif queued_bytes + self._written_bytes() <= PEER_OUTPUT_BYTES_MAX:
             return True
-        self.counters.sends_refused += 1
         return False
 
     # Ending.

@@ -11,8 +11,8 @@ The jitter keeps a restarted cluster's nodes from dialling in step.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import Protocol
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import (
@@ -28,58 +28,44 @@ from quorate.net.address import split_address
 _DOUBLINGS_MAX = (RECONNECT_DELAY_MAX_MS // RECONNECT_DELAY_MIN_MS).bit_length()
 
 
-class Connect(Protocol):
-    async def __call__(self, member: Member, host: str, port: int) -> None:
-        """Open a connection to `member`, unless there is one. Its end is reported to `Dialer.connection_ended`. Raises
-        `OSError`."""
-
-
 def reconnect_delay_ms(failures: int, random: float) -> float:
     """Return the delay after this many consecutive `failures`. `random` is in [0, 1)."""
     ceiling_ms = min(RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS << min(failures, _DOUBLINGS_MAX))
     return max(RECONNECT_DELAY_MIN_MS, ceiling_ms * (0.5 + random / 2))
 
 
+@dataclass
 class Dialer:
     """Dials one member. Calls `on_failure(member, cause)` for each attempt that does not connect."""
 
-    def __init__(
-        self,
-        member: Member,
-        connect: Connect,
-        scheduler: Scheduler,
-        rng: Rng,
-        on_failure: Callable[[Member, Exception], None],
-        eager: bool = True,
-        elsewhere: Callable[[Member, int], str] = lambda member, failures: "",
-    ) -> None:
-        """`elsewhere(member, failures)` returns another address to try next, or "" for the address in the ring."""
-        self.member = member
-        """The member to dial. It may be replaced when its address changes."""
-        self._connect = connect
-        self._scheduler = scheduler
-        self._rng = rng
-        self._on_failure = on_failure
-        self._eager = eager
-        self._elsewhere = elsewhere
-        self._failures = 0
-        self._task: asyncio.Task[None] | None = None
-        self._timer: Cancellable | None = None
-        self._stopped = False
+    member: Member
+    """The member to dial. It may be replaced when its address changes."""
+    connect: Callable[[Member, str, int], Awaitable[None]]
+    """Connects to a host and port, unless there is a connection. Raises `OSError`, or ends in `connection_ended`."""
+    scheduler: Scheduler
+    rng: Rng
+    on_failure: Callable[[Member, Exception], None]
+    eager: bool
+    elsewhere: Callable[[Member, int], str]
+    """Returns another address to try after this many failures, or "" for the address in the ring."""
+    _failures: int = 0
+    _task: asyncio.Task[None] | None = None
+    _timer: Cancellable | None = None
+    _stopped: bool = False
 
     def start(self) -> None:
         """Start dialling: immediately if eager, or else after a delay."""
-        if self._eager:
+        if self.eager:
             self._attempt()
         else:
             self._retry()
 
     def set_eager(self, eager: bool) -> None:
         """Set whether to redial promptly, or only occasionally because the peer is expected to dial."""
-        if eager and not self._eager and self._timer is not None:
+        if eager and not self.eager and self._timer is not None:
             self._timer.cancel()
-            self._timer = self._scheduler.call_later(0, self._attempt)
-        self._eager = eager
+            self._timer = self.scheduler.call_later(0, self._attempt)
+        self.eager = eager
 
     def stop(self) -> None:
         """Stop dialling, and cancel the current attempt."""
@@ -101,19 +87,19 @@ class Dialer:
     def _retry(self) -> None:
         if self._stopped or self._timer is not None:
             return
-        random = self._rng.random()
+        random = self.rng.random()
         delay_ms = (
             reconnect_delay_ms(self._failures, random)
-            if self._eager
+            if self.eager
             else PEER_DIAL_BACK_INTERVAL_MS * (0.5 + random / 2)
         )
-        self._timer = self._scheduler.call_later(delay_ms, self._attempt)
+        self._timer = self.scheduler.call_later(delay_ms, self._attempt)
 
     def _attempt(self) -> None:
         self._timer = None
         if self._task is not None and not self._task.done():
             return  # The attempt under way will report its own outcome.
-        elsewhere = self._elsewhere(self.member, self._failures)
+        elsewhere = self.elsewhere(self.member, self._failures)
         self._task = asyncio.get_running_loop().create_task(self._dial(self.member, elsewhere))
 
     async def _dial(self, member: Member, elsewhere: str) -> None:
@@ -126,10 +112,10 @@ class Dialer:
             timed_out = True
             task.cancel()
 
-        deadline = self._scheduler.call_later(HANDSHAKE_TIMEOUT_MS, give_up)
+        deadline = self.scheduler.call_later(HANDSHAKE_TIMEOUT_MS, give_up)
         try:
             host, port = split_address(elsewhere or member.peer_address)
-            await self._connect(member, host, port)
+            await self.connect(member, host, port)
         except (OSError, CallerError) as error:
             self._failed(member, error)
         except asyncio.CancelledError:
@@ -142,5 +128,5 @@ class Dialer:
     def _failed(self, member: Member, error: Exception) -> None:
         self._failures += 1
         if not self._stopped:
-            self._on_failure(member, error)
+            self.on_failure(member, error)
         self._retry()

@@ -12,13 +12,13 @@ import errno
 import logging
 import socket
 import ssl
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from quorate.adapters.transport.peer_history import OnceLog
 from quorate.adapters.transport.tls import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, PeerTls
 from quorate.base.errors import StartupError
-from quorate.base.limits import PEER_CONNECTIONS_MAX, TLS_HANDSHAKES_MAX
+from quorate.base.limits import PEER_CONNECTIONS_MAX, PEER_REFUSALS_REMEMBERED_MAX, TLS_HANDSHAKES_MAX
 
 ACCEPT_PAUSE_S: Final = 0.1
 """The pause after `accept` fails, for example because too many files are open."""
@@ -103,3 +103,27 @@ class TlsListener:
                 )
         except OSError:
             pass  # The client closed the connection, or sent nothing in time.
+
+
+class OnceLog:
+    """Remembers the latest (subject, text) pairs, so that a refused peer that dials every second is logged once."""
+
+    def __init__(self, capacity: int = PEER_REFUSALS_REMEMBERED_MAX) -> None:
+        self._capacity = capacity
+        self._seen: OrderedDict[tuple[str, str], None] = OrderedDict()
+
+    def first(self, subject: str, text: str) -> bool:
+        """True if this pair is new, and should be logged."""
+        key = (subject, text)
+        if key in self._seen:
+            self._seen.move_to_end(key)
+            return False
+        self._seen[key] = None
+        if len(self._seen) > self._capacity:
+            self._seen.popitem(last=False)
+        return True
+
+    def forget(self, subject: str) -> None:
+        """Forget all pairs of `subject`, so that they are logged again if they recur."""
+        for key in [key for key in self._seen if key[0] == subject]:
+            del self._seen[key]

@@ -26,10 +26,9 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from quorate.adapters.transport.connection import PeerConnection
+from quorate.adapters.transport.connection import PeerConnection, PeerCounters
 from quorate.adapters.transport.dialer import Dialer
-from quorate.adapters.transport.listener import TlsListener, bind_failure
-from quorate.adapters.transport.peer_history import OnceLog, PeerCounters
+from quorate.adapters.transport.listener import OnceLog, TlsListener, bind_failure
 from quorate.adapters.transport.roster import MeetingPlaces, Roster
 from quorate.adapters.transport.tls import PeerTls, connect
 from quorate.base.errors import CallerError, PeerError, StartupError
@@ -250,9 +249,6 @@ class TcpTransport:
         number = connection.member
         peer = self._roster.peer(number)
         assert peer is not None and number not in self._ready
-        counters = self._counters[number]
-        counters.connects += 1
-        counters.last_refusal = ""
         self._refusals.forget(_subject(number))
         self._ready[number] = connection
         self._displaced_since_ms = inf
@@ -469,7 +465,7 @@ class TcpTransport:
     # Logging.
 
     def _explain_end(self, connection: PeerConnection, cause: Exception | None, was_ready: bool) -> None:
-        """Log once why a connection ended, and keep a refusal for the status.
+        """Log once why a connection ended.
 
         Refusals are deduplicated by code, not by text, so that a stranger cannot flood the log by varying its claims.
         """
@@ -487,8 +483,6 @@ class TcpTransport:
         if cause is None and (connection.dialled is None or number in self._ready):
             return
         reason = str(cause or "closed before the handshake was done")
-        if member is not None and number in self._counters:
-            self._counters[number].last_refusal = reason
         if refusal is not None and refusal.code == RefusalCode.WRONG_IDENTITY and self._meeting.addresses:
             if connection.dialled is not None and refusal.answer is not None and refusal.number in self._dialers:
                 self._meeting.saw(refusal.number, connection.remote)

@@ -68,7 +68,7 @@ class Child:
         """True if the process was killed on request."""
 
 
-@dataclass
+@dataclass(repr=False)
 class Supervisor:
     """Starts `specs`, relays their output, and stops them.
 

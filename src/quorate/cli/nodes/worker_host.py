@@ -88,7 +88,7 @@ def run_host(configuration: NodeConfiguration, config_path: Path | None, flags: 
         return asyncio.run(supervisor.run())
 
 
-@dataclass
+@dataclass(repr=False)
 class WorkerHost:
     """The workers of one host. This process must hold the lock of their common data directory."""
 

@@ -171,14 +171,11 @@ def _stored_ring(directory: DataDirectory, secret: bytes) -> RingValue | None:
     database = directory.store_path / "rocksdb"
     if not _has_database(directory):
         return None
-    snapshot = Snapshot(database, of_node=True)
-    try:
+    with contextlib.closing(Snapshot(database, of_node=True)) as snapshot:
         stored = dict(snapshot.scan(Space.META, LEDGER_KEY, LEDGER_KEY + b"\0")).get(LEDGER_KEY)
         for space in Space:
             for _ in snapshot.scan(space, b"", END):
                 pass
-    finally:
-        snapshot.close()
     ledger = ledger_of(stored, secret)
     needed = sum(file.stat().st_size for file in database.glob("*.sst"))
     if shutil.disk_usage(database).free < needed:
@@ -207,11 +204,8 @@ def _convert_store(path: Path, upgrade: Conversion) -> None:
     (path / _REACH_NAME).touch()  # This file flags the store as old until the upgrade is complete.
     sync_directory(path)
     _convert_marker(path)
-    engine = _engine(path)
-    try:
+    with contextlib.closing(_engine(path)) as engine:
         convert_store(engine, upgrade.identity.number, upgrade.secret, upgrade.cluster.grace_s * 1000, _progress())
-    finally:
-        engine.close()
     # Format 1 left no high-water mark, so its absence is no sign of a copy, and the node may vote immediately.
     marker = read_marker(path)
     if marker is not None and marker.witness == Witness.SILENT:

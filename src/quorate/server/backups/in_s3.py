@@ -118,42 +118,42 @@ class S3Archive:
 
 class S3PartWriter(Writer[ObjectStore]):
     def _prepare(self) -> dict[str, StoredFile]:
-        archive = S3Archive(self._target)
-        own, mark = archive.ids(self._node), f"cluster/{self._cluster_id}/{folder_of(self._node)}"
+        archive = S3Archive(self.target)
+        own, mark = archive.ids(self.node), f"cluster/{self.cluster_id}/{folder_of(self.node)}"
         try:
-            archive.require_cluster(self._cluster_id)
-            self._target.upload(mark, [], 0)
-            archive.require_cluster(self._cluster_id)  # Another cluster may have begun at the same time.
+            archive.require_cluster(self.cluster_id)
+            self.target.upload(mark, [], 0)
+            archive.require_cluster(self.cluster_id)  # Another cluster may have begun at the same time.
         except BackupFailed:
             if not own:  # Withdraw, or the two clusters would lock each other out.
-                self._target.delete([mark])
+                self.target.delete([mark])
             raise
-        if self._id in own:
-            raise BackupFailed(f"{archive} has backup {self._id} already. Start another backup")
+        if self.id in own:
+            raise BackupFailed(f"{archive} has backup {self.id} already. Start another backup")
         self._check_order(archive)
-        folder = f"files/{folder_of(self._node)}"
-        sizes = {f"{folder}/{name}": size for name, size in self._target.sizes(folder)}
+        folder = f"files/{folder_of(self.node)}"
+        sizes = {f"{folder}/{name}": size for name, size in self.target.sizes(folder)}
         # Files that are newer than the latest part are left over from interrupted backups. If the list of
         # such a part still arrives, `read_existing` excludes it.
         latest = max(own, default="")
-        self._target.delete(name for name in sizes if _is_backup_file(name) and name.split("/")[2] > latest)
+        self.target.delete(name for name in sizes if _is_backup_file(name) and name.split("/")[2] > latest)
         for backup_id in reversed(own):
             with contextlib.suppress(StartupError, FileNotFoundError):  # It is damaged, so try the part before it.
-                files = archive.part(backup_id, folder_of(self._node)).files
-                return {one.name: one for one in files if sizes.get(_file_name(self._node, one)) == one.size_bytes}
+                files = archive.part(backup_id, folder_of(self.node)).files
+                return {one.name: one for one in files if sizes.get(_file_name(self.node, one)) == one.size_bytes}
         return {}
 
     def _share(self, file: StoredFile) -> bool:
         return True
 
     def _store(self, file: StoredFile, content: Iterable[bytes]) -> StoredFile:
-        file = replace(file, uploaded_in=self._id)
-        self._target.upload(_file_name(self._node, file), content, file.size_bytes)
+        file = replace(file, uploaded_in=self.id)
+        self.target.upload(_file_name(self.node, file), content, file.size_bytes)
         return file
 
     def _complete(self, part: Part) -> None:
         body = encode_document(part, part.feature_level)
-        self._target.upload(_part_name(self._id, folder_of(self._node)), [body], len(body))
+        self.target.upload(_part_name(self.id, folder_of(self.node)), [body], len(body))
 
     def _discard(self) -> None:
         """Leave the files to the next backup, because an upload of their list may succeed after it has timed out."""

@@ -16,6 +16,7 @@ import contextlib
 import datetime
 import os
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
@@ -155,11 +156,6 @@ class Backup(msgspec.Struct):
         """The names of the nodes that should have a part in this backup, but have no intact one."""
         return [name for name in self.newest.members if name not in self.parts] if self.parts else []
 
-    @property
-    def straddles_conversion(self) -> bool:
-        """True if a bucket left `conflicts=none` while the nodes were copying, so that their parts are inconsistent."""
-        return bool(self.readable) and straddles_conversion([part.cluster() for part in self.readable.values()])
-
     def uncovered(self) -> tuple[int, int]:
         """Return the number of partitions that may lack acknowledged writes, and the number of all partitions.
 
@@ -170,7 +166,7 @@ class Backup(msgspec.Struct):
             return 1, 1
         metadata = self.newest.cluster()
         partitions = metadata.ring.partitions
-        if self.straddles_conversion:
+        if straddles_conversion([part.cluster() for part in self.readable.values()]):
             return partitions, partitions
         receiving = [part.number for part in parts.values() if part.receives_hints]
         regions = {member.region: True for member in metadata.ring.members if member.name in self.newest.members}
@@ -254,11 +250,11 @@ class Archive(Protocol):
         """True if a file of the part of `node` exists."""
 
 
+@dataclass
 class Folder:
     """The backups in a folder. Implements `Archive`."""
 
-    def __init__(self, path: Path) -> None:
-        self.path = path
+    path: Path
 
     def __str__(self) -> str:
         return str(self.path)
@@ -281,13 +277,11 @@ class Folder:
                     raise
                 except StartupError as error:
                     backup.problems[directory.name] = str(error)
+                    continue
+                if part is None:
+                    backup.problems[directory.name] = "is incomplete: the node is still writing it, or was interrupted"
                 else:
-                    if part is None:
-                        backup.problems[directory.name] = (
-                            "is incomplete: the node is still writing it, or was interrupted"
-                        )
-                    else:
-                        backup.parts[part.node] = part
+                    backup.parts[part.node] = part
         return backup
 
     def has(self, backup: Backup, node: str, file: StoredFile) -> bool:

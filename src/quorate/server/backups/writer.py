@@ -16,6 +16,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
@@ -63,28 +64,19 @@ class Progress:
         self.cancelled = threading.Event()
 
 
+@dataclass
 class Writer(ABC, Generic[Target]):
     """Writes the part of one node to `target`. `describe(files)` builds the list that completes the part."""
 
-    def __init__(
-        self,
-        target: Target,
-        backup_id: str,
-        cluster_id: str,
-        node: str,
-        full: bool,
-        describe: Callable[[list[StoredFile]], Part],
-        progress: Progress,
-    ) -> None:
-        self._target = target
-        self._id = backup_id
-        self._cluster_id = cluster_id
-        self._node = node
-        self._full = full
-        self._describe = describe
-        self._progress = progress
-        self._due_s = 0.0
-        """The monotonic time at which the rate limit allows the next piece."""
+    target: Target
+    id: str
+    cluster_id: str
+    node: str
+    full: bool
+    describe: Callable[[list[StoredFile]], Part]
+    progress: Progress
+    _due_s: float = 0.0
+    """The monotonic time at which the rate limit allows the next piece."""
 
     def write(self, copy_store: Callable[[Path], None], copy: Path) -> None:
         """Have `copy_store` copy the store to `copy`, and write that copy to the target. Raises `QuorateError`."""
@@ -96,14 +88,14 @@ class Writer(ABC, Generic[Target]):
             earlier = self._prepare()
             try:
                 sources = sorted(copy.iterdir())
-                self._progress.total_bytes = sum(source.stat().st_size for source in sources)
-                files = [self._add(source, None if self._full else earlier.get(source.name)) for source in sources]
-                self._complete(self._describe(files))
+                self.progress.total_bytes = sum(source.stat().st_size for source in sources)
+                files = [self._add(source, None if self.full else earlier.get(source.name)) for source in sources]
+                self._complete(self.describe(files))
             except BaseException:
                 self._discard()
                 raise
         except OSError as error:
-            raise BackupFailed(f"cannot write to {self._target}: {reason(error)}") from error
+            raise BackupFailed(f"cannot write to {self.target}: {reason(error)}") from error
         finally:
             shutil.rmtree(copy, ignore_errors=True)
 
@@ -136,10 +128,10 @@ class Writer(ABC, Generic[Target]):
         Otherwise pruning could remove the wrong backups, such as the last ones of a lost cluster.
         """
         for backup_id in reversed(archive.ids()):
-            if backup_id > self._id:
+            if backup_id > self.id:
                 raise BackupFailed(f"{archive} has a later backup, {backup_id}. Check the clocks of your machines")
             for part in archive.read(backup_id).parts.values():
-                if part.cluster_id != self._cluster_id:
+                if part.cluster_id != self.cluster_id:
                     raise BackupFailed(
                         f"{archive} has backups of another cluster, {part.cluster_id}. Choose another folder"
                     )
@@ -152,7 +144,7 @@ class Writer(ABC, Generic[Target]):
             for piece in self._paced(source):
                 digest.update(piece)
             if digest.hexdigest() == known.checksum and self._share(known):
-                self._progress.done_bytes += size
+                self.progress.done_bytes += size
                 return known
             digest.reset()
 
@@ -160,8 +152,8 @@ class Writer(ABC, Generic[Target]):
             for piece in self._paced(source):
                 digest.update(piece)
                 yield piece
-                self._progress.done_bytes += len(piece)
-                self._progress.copied_bytes += len(piece)
+                self.progress.done_bytes += len(piece)
+                self.progress.copied_bytes += len(piece)
 
         file = self._store(StoredFile(source.name, size, ""), content())
         return replace(file, checksum=digest.hexdigest())
@@ -172,7 +164,7 @@ class Writer(ABC, Generic[Target]):
             now_s = time.monotonic()
             self._due_s = max(self._due_s, now_s - PIECE_BYTES / BACKUP_BYTES_PER_S_MAX)
             self._due_s += len(piece) / BACKUP_BYTES_PER_S_MAX
-            if self._progress.cancelled.wait(max(0.0, self._due_s - now_s)):
+            if self.progress.cancelled.wait(max(0.0, self._due_s - now_s)):
                 raise BackupFailed("the node was stopped")
             yield piece
 
@@ -184,20 +176,20 @@ class PartWriter(Writer[Path]):
 
     @property
     def _part(self) -> Path:
-        return self._target / self._id / folder_of(self._node)
+        return self.target / self.id / folder_of(self.node)
 
     def _free_space(self) -> None:
         if (self._part / PART_NAME).exists():
             raise BackupFailed(f"{self._part} exists already. Start another backup")
-        self._check_order(Folder(self._target))
+        self._check_order(Folder(self.target))
         self._mark_folder()
-        for directory in _own_parts(self._target, self._node).values():
+        for directory in _own_parts(self.target, self.node).values():
             if directory.exists() and not (directory / PART_NAME).exists():
                 shutil.rmtree(directory)
 
     def _prepare(self) -> dict[str, StoredFile]:
         (self._part / STORE_NAME).mkdir(parents=True)
-        for directory in reversed(_own_parts(self._target, self._node).values()):
+        for directory in reversed(_own_parts(self.target, self.node).values()):
             with contextlib.suppress(StartupError):  # If this part's list is damaged, try the part before it.
                 if (part := read_part(directory)) is not None:
                     self._earlier_part = directory
@@ -210,16 +202,16 @@ class PartWriter(Writer[Path]):
         The mark is a renamed directory, which cannot replace an existing one. So only one of two clusters can win a
         race.
         """
-        mark = self._target / CLUSTER_NAME
-        own = self._target / f".{self._cluster_id}.{folder_of(self._node)}"
+        mark = self.target / CLUSTER_NAME
+        own = self.target / f".{self.cluster_id}.{folder_of(self.node)}"
         if not mark.exists():
-            (own / self._cluster_id).mkdir(parents=True, exist_ok=True)
+            (own / self.cluster_id).mkdir(parents=True, exist_ok=True)
             with contextlib.suppress(OSError):  # Another node has marked the folder first.
                 own.rename(mark)
             shutil.rmtree(own, ignore_errors=True)
-        if not (mark / self._cluster_id).exists():
+        if not (mark / self.cluster_id).exists():
             owners = ", ".join(entry.name for entry in mark.iterdir())
-            raise BackupFailed(f"{self._target} is for backups of another cluster, {owners}. Choose another folder")
+            raise BackupFailed(f"{self.target} is for backups of another cluster, {owners}. Choose another folder")
 
     def _share(self, file: StoredFile) -> bool:
         earlier = self._earlier_part / STORE_NAME / file.name
@@ -244,7 +236,7 @@ class PartWriter(Writer[Path]):
         sync_directory(self._part / STORE_NAME)
         write_document(self._part / PART_NAME, part, part.feature_level)
         sync_directory(self._part.parent)
-        sync_directory(self._target)
+        sync_directory(self.target)
 
     def _discard(self) -> None:
         shutil.rmtree(self._part, ignore_errors=True)
@@ -256,7 +248,7 @@ class PartWriter(Writer[Path]):
         usage = shutil.disk_usage(self._part)
         if usage.free - size < usage.total * BACKUP_FREE_FRACTION_MIN:
             raise BackupFailed(
-                f"{self._target} has too little free space: less than {BACKUP_FREE_FRACTION_MIN:.0%} would be left."
+                f"{self.target} has too little free space: less than {BACKUP_FREE_FRACTION_MIN:.0%} would be left."
                 " Free some space, or remove old backups with --keep"
             )
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -46,8 +47,7 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
     refuse_newer(path)
     # Migrate the copy if it has an old format, because its original may still run an earlier release.
     upgrade = partial(upgrade_directory, NodeConfiguration(data=str(path)), ask_peers=False)
-    directory = DataDirectory.open(path, prepare=upgrade)
-    try:
+    with closing(DataDirectory.open(path, prepare=upgrade)) as directory:
         identity, cluster = directory.identity(), read_cluster_file(directory.cluster_path)
         assert identity is not None
         if cluster is None:
@@ -67,8 +67,6 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
         identity = replace(identity, cluster_id=cluster_id, feature_level=level)
         directory.reassign(identity)
         return identity
-    finally:
-        directory.close()
 
 
 def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> None:

@@ -16,6 +16,7 @@ import logging
 import os
 import shlex
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from quorate.base.errors import StartupError
@@ -30,27 +31,24 @@ from quorate.server.directory.data_directory import DataDirectory
 log = logging.getLogger("quorate.server")
 
 
+@dataclass(repr=False)
 class RingCopy:
-    """Writes each new ring of a running node to DIR/cluster.json."""
+    """Writes each new ring of the running member `number` to DIR/cluster.json."""
 
-    def __init__(self, directory: DataDirectory, kept: ClusterFile, number: int, shared: str = "") -> None:
-        """`kept` is the file's current content, and `number` is this node's member number.
-
-        `shared` is the path of the cluster file of `quorate up`, if any, which must also get the newest secrets.
-        """
-        self._shared = shared
-        self._path: Path = directory.cluster_path
-        self._identity_path: Path = directory.identity_path
-        self._kept = kept
-        self._number = number
-        self._wanted: ClusterFile | None = None
-        self._writing: asyncio.Task[None] | None = None
+    directory: DataDirectory
+    kept: ClusterFile
+    """The file's current content."""
+    number: int
+    shared: str = ""
+    """The path of the cluster file of `quorate up`, if any, which must also get the newest secrets."""
+    _wanted: ClusterFile | None = None
+    _writing: asyncio.Task[None] | None = None
 
     def on_ring(self, ring: RingValue) -> None:
-        if all(member.number != self._number for member in of_value(ring).ring.members):
+        if all(member.number != self.number for member in of_value(ring).ring.members):
             # The node has left the ring. Keep the old file, so that it can restart until it has handed over its data.
             return
-        self._wanted = self._kept.renewed(ring)
+        self._wanted = self.kept.renewed(ring)
         if self._writing is None:
             self._writing = asyncio.get_running_loop().create_task(self._write())
 
@@ -62,19 +60,19 @@ class RingCopy:
     async def _write(self) -> None:
         while (wanted := self._wanted) is not None:
             self._wanted = None
-            if wanted != self._kept:
+            if wanted != self.kept:
                 try:
                     await asyncio.to_thread(self._replace, wanted)
-                    self._kept = wanted
+                    self.kept = wanted
                 except StartupError as error:
                     log.warning("%s; the node's own store has the ring", error)
         self._writing = None
 
     def _replace(self, wanted: ClusterFile) -> None:
-        if self._identity_path.exists():
-            write_cluster_file(self._path, wanted)
-            if self._shared:
-                keep_secret(Path(self._shared), wanted)
+        if self.directory.identity_path.exists():
+            write_cluster_file(self.directory.cluster_path, wanted)
+            if self.shared:
+                keep_secret(Path(self.shared), wanted)
 
 
 def credentials_of(secrets: Sequence[ClusterSecret]) -> Credentials:
@@ -87,33 +85,31 @@ def credentials_of(secrets: Sequence[ClusterSecret]) -> Credentials:
     )
 
 
+@dataclass(repr=False)
 class SecretsInUse:
-    """Keeps a running node's secrets in step with its ring.
+    """Keeps a running node's secrets in step with its ring."""
 
-    `configured` is the secret in the node's configuration, or empty. `data` is its data directory.
-    """
-
-    def __init__(self, configured: str, data: str, use: Callable[[Credentials], None]) -> None:
-        self._configured = configured
-        self._data = data
-        self._use = use
-        self._known: list[ClusterSecret] = []
+    configured: str
+    """The secret in the node's configuration, or empty."""
+    data: str
+    use: Callable[[Credentials], None]
+    _known: list[ClusterSecret] = field(default_factory=list)
 
     def on_ring(self, ring: RingValue) -> None:
         secrets = of_value(ring).secrets
         if secrets == self._known:
             return
         before, self._known = self._known, secrets
-        self._use(credentials_of(secrets))
+        self.use(credentials_of(secrets))
         if before and len(secrets) > 1:
             log.info("the cluster is changing its secret: this node accepts the old one and the new one")
         elif before:
             log.info("the cluster has changed its secret: this node accepts only the new one")
-        if self._configured and len(secrets) == 1 and self._configured != secrets[0].secret:
-            in_environment = os.environ.get("QUORATE_SECRET") == self._configured
+        if self.configured and len(secrets) == 1 and self.configured != secrets[0].secret:
+            in_environment = os.environ.get("QUORATE_SECRET") == self.configured
             log.warning(
                 "%s is not the secret of the cluster. This node works without it, but could not return after it has "
                 "lost its disk. Replace it with the output of `quorate secret show --data %s`",
                 "QUORATE_SECRET in the environment" if in_environment else "`secret` in the file of --config",
-                shlex.quote(self._data),
+                shlex.quote(self.data),
             )

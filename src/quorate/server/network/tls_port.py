@@ -16,6 +16,7 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 from quorate.base.limits import CLIENT_GOODBYE_TIMEOUT_MS, CLIENT_HANDSHAKE_TIMEOUT_MS, TLS_STRANGER_BYTES
@@ -28,6 +29,7 @@ _READ_BYTES: Final = 65_536
 log = logging.getLogger("quorate.server")
 
 
+@dataclass
 class TlsPort:
     """Serves the clients that connect to `listener`, until `close`.
 
@@ -35,24 +37,16 @@ class TlsPort:
     sent to them if not. `count` counts an event. At most `arriving_max` clients can be in their handshake.
     """
 
-    def __init__(
-        self,
-        listener: socket.socket,
-        make_protocol: Callable[[], asyncio.Protocol],
-        context: Callable[[], ssl.SSLContext],
-        plain: Callable[[], bool],
-        refusal: bytes,
-        count: Callable[[str], None],
-        arriving_max: int,
-    ) -> None:
+    listener: socket.socket
+    make_protocol: Callable[[], asyncio.Protocol]
+    context: Callable[[], ssl.SSLContext]
+    plain: Callable[[], bool]
+    refusal: bytes
+    count: Callable[[str], None]
+    arriving_max: int
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._listener = listener
-        self._make_protocol = make_protocol
-        self._context = context
-        self._plain = plain
-        self._refusal = refusal
-        self._count = count
-        self._arriving_max = arriving_max
         self._arriving: dict[asyncio.Task[None], None] = {}
         """The tasks of clients that are still in their handshake, the oldest first."""
         self._pause: asyncio.TimerHandle | None = None
@@ -60,33 +54,33 @@ class TlsPort:
 
     def close(self) -> None:
         """Stop accepting clients, and close those that are still in their handshake. Safe to call twice."""
-        if self._listener.fileno() < 0:
+        if self.listener.fileno() < 0:
             return
         if self._pause is not None:
             self._pause.cancel()
-        self._loop.remove_reader(self._listener)
-        self._listener.close()
+        self._loop.remove_reader(self.listener)
+        self.listener.close()
         for task in self._arriving:
             task.cancel()
 
     def _listen(self) -> None:
         self._pause = None
-        self._loop.add_reader(self._listener, self._accept)
+        self._loop.add_reader(self.listener, self._accept)
 
     def _accept(self) -> None:
         for _ in range(_ACCEPTED_PER_ITERATION):
             try:
-                client, _ = self._listener.accept()
+                client, _ = self.listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             # Usually there are too many open files. The client stays in the kernel's queue until the next try.
             except OSError as error:
                 log.warning("no clients are accepted for a second: %s", error.strerror)
-                self._loop.remove_reader(self._listener)
+                self._loop.remove_reader(self.listener)
                 self._pause = self._loop.call_later(_PAUSE_S, self._listen)
                 return
             client.setblocking(False)
-            if len(self._arriving) >= self._arriving_max:
+            if len(self._arriving) >= self.arriving_max:
                 oldest = next(iter(self._arriving))
                 del self._arriving[oldest]
                 oldest.cancel()
@@ -101,20 +95,20 @@ class TlsPort:
                 first = await self._first_byte(client)
                 if first == TLS_HANDSHAKE:
                     await self._encrypt(client)
-                elif first and self._plain():
-                    await self._loop.connect_accepted_socket(self._make_protocol, client)
+                elif first and self.plain():
+                    await self._loop.connect_accepted_socket(self.make_protocol, client)
                 else:
                     self._refuse(client, first)
         except (OSError, TimeoutError):  # The client has disconnected, timed out or refused the certificate.
-            self._count("client_handshakes_failed")
+            self.count("client_handshakes_failed")
 
     async def _encrypt(self, client: socket.socket) -> None:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_STRANGER_BYTES)
         transport: Any
         transport, _ = await self._loop.connect_accepted_socket(
-            self._make_protocol,
+            self.make_protocol,
             client,
-            ssl=self._context(),
+            ssl=self.context(),
             ssl_handshake_timeout=CLIENT_HANDSHAKE_TIMEOUT_MS / 1000,
             ssl_shutdown_timeout=CLIENT_GOODBYE_TIMEOUT_MS / 1000,
         )
@@ -124,8 +118,8 @@ class TlsPort:
     def _refuse(self, client: socket.socket, first: bytes) -> None:
         with client:
             if first:
-                self._count("clients_without_tls_refused")
-                client.send(self._refusal)
+                self.count("clients_without_tls_refused")
+                client.send(self.refusal)
                 client.shutdown(socket.SHUT_WR)
                 # Read the request first: closing with unread bytes would reset the connection, and lose the error
                 # message.

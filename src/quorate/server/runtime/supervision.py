@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
@@ -32,6 +33,7 @@ class SupervisorLine(msgspec.Struct, frozen=True):
     do: str = ""
 
 
+@dataclass
 class Supervision:
     """Implements `LocalControl` for the node `name`.
 
@@ -39,21 +41,18 @@ class Supervision:
     restores them.
     """
 
-    def __init__(
-        self, name: str, emit: Callable[..., None], scheduler: Scheduler, cut_off: Callable[[bool], None]
-    ) -> None:
-        self._name = name
-        self._emit = emit
-        self._scheduler = scheduler
-        self._cut_off = cut_off
-        self._asked = 0
-        self._waiting: dict[int, tuple[Reply, Cancellable]] = {}
+    name: str
+    emit: Callable[..., None]
+    scheduler: Scheduler
+    cut_off: Callable[[bool], None]
+    _asked: int = 0
+    _waiting: dict[int, tuple[Reply, Cancellable]] = field(default_factory=dict)
 
     def nodes(self, reply: Reply) -> None:
         self._ask(reply)
 
     def act(self, node: str, action: LocalAction, reply: Reply) -> None:
-        if node == self._name and action in ("pause", "kill"):
+        if node == self.name and action in ("pause", "kill"):
             reply(LocalRefusal("refused", f"{node} could not answer any more; ask another node to {action} it"))
             return
         self._ask(reply, node=node, action=action)
@@ -67,7 +66,7 @@ class Supervision:
             return
         if said.do in ("cut", "heal"):
             log.warning("cut off from all peers" if said.do == "cut" else "no longer cut off")
-            self._cut_off(said.do == "cut")
+            self.cut_off(said.do == "cut")
         answer = said.answer or said.refusal
         if answer is not None and said.id in self._waiting:
             reply, timer = self._waiting.pop(said.id)
@@ -80,8 +79,8 @@ class Supervision:
             return
         self._asked += 1
         number = self._asked
-        self._waiting[number] = (reply, self._scheduler.call_later(TIMEOUT_MS, lambda: self._give_up(number)))
-        self._emit("control", id=number, **fields)
+        self._waiting[number] = (reply, self.scheduler.call_later(TIMEOUT_MS, lambda: self._give_up(number)))
+        self.emit("control", id=number, **fields)
 
     def _give_up(self, number: int) -> None:
         reply, _ = self._waiting.pop(number)

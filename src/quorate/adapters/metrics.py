@@ -9,12 +9,16 @@ Counters begin at 0 with the process. Names follow the conventions of Prometheus
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import accumulate
 from typing import Any, Literal
 
 import msgspec
+from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, GCCollector, ProcessCollector, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
 
-from quorate.base.measures import LatencyHistogram, Measures
+from quorate.base.measures import BOUNDS_MS, LatencyHistogram, Measures
 
 
 class Facts(msgspec.Struct, frozen=True):
@@ -115,12 +119,8 @@ def _peers(facts: Facts) -> Iterable[Sample]:
     return [((name,), float(peer["state"] == "up")) for name, peer in facts.report["peers"].items()]
 
 
-def _trees_being_built(facts: Facts) -> Iterable[Sample]:
-    return [((), facts.report["trees"]["partitions"] - facts.report["trees"]["ready"])]
-
-
-def _transfer(field: str) -> Read:
-    return _one(lambda facts: facts.report["transfer"].get(field, 0))
+def _trees_being_built(facts: Facts) -> float:
+    return float(facts.report["trees"]["partitions"] - facts.report["trees"]["ready"])
 
 
 SERIES: tuple[Series, ...] = (
@@ -237,10 +237,7 @@ SERIES: tuple[Series, ...] = (
     _gauge("quorate_anti_entropy_age_seconds",
            "Age of the least recent comparison of any partition; absent until all were compared.",
            lambda facts: facts.report["anti_entropy"]["all_compared_within_s"]),
-    Series(
-        "quorate_trees_being_built", "gauge", "Hash trees that are still being built.",
-        _trees_being_built,
-    ),
+    _gauge("quorate_trees_being_built", "Hash trees that are still being built.", _trees_being_built),
     _gauge("quorate_damaged_records", "Records with a wrong checksum that are not restored yet.",
            lambda facts: facts.report["trees"]["damaged_records"]),
     _gauge("quorate_store_damaged", "1 from when a damaged file is found until the store has healed.",
@@ -249,11 +246,9 @@ SERIES: tuple[Series, ...] = (
            "When this process last rebuilt a damaged store, in seconds since 1970; absent if it never has.",
            lambda facts: facts.store_rebuilt_s),
     _counted("quorate_collected_records_total", "records_collected", "Tombstones and expired records removed."),
-    Series(
-        "quorate_removal_backlog_records", "gauge",
-        "Tombstones and expired records that should have been removed by now. A key counts on its first replica only.",
-        _one(lambda facts: facts.report.get("sweep", {}).get("backlog", 0)),
-    ),
+    _gauge("quorate_removal_backlog_records",
+           "Tombstones and expired records that should have been removed by now. A key counts on its first replica "
+           "only.", lambda facts: facts.report.get("sweep", {}).get("backlog", 0)),
     _gauge("quorate_removal_waiting_records",
            "Tombstones and expired records that all members have confirmed once. They are removed three minutes later.",
            lambda facts: facts.report.get("sweep", {}).get("records_waiting", 0)),
@@ -274,10 +269,10 @@ SERIES: tuple[Series, ...] = (
            ("peer",)),
     _reported("quorate_partitions_being_filled", "partitions_being_filled",
               "Partitions whose copy on this node is incomplete."),
-    Series("quorate_transfer_partitions_left", "gauge", "Partitions still to be received for the current change.",
-           _transfer("partitions_left")),
-    Series("quorate_transfer_received_bytes", "gauge", "Data received for the current change.",
-           _transfer("received_bytes")),
+    _gauge("quorate_transfer_partitions_left", "Partitions still to be received for the current change.",
+           lambda facts: facts.report["transfer"].get("partitions_left", 0)),
+    _gauge("quorate_transfer_received_bytes", "Data received for the current change.",
+           lambda facts: facts.report["transfer"].get("received_bytes", 0)),
     # Metrics of logins.
     _counted("quorate_logins_total", "logins_accepted", "Connections that have logged in."),
     _counted("quorate_logins_refused_total", "logins_refused", "Logins that were refused."),
@@ -314,9 +309,55 @@ SERIES: tuple[Series, ...] = (
     # These metrics keep the names that the first release exported.
     _counted("quorate_writes_stood_in_total", "writes_to_fallbacks",
              "Earlier name of `quorate_writes_to_fallbacks_total`."),
-    Series("quorate_trees_unready", "gauge", "Earlier name of `quorate_trees_being_built`.", _trees_being_built),
+    _gauge("quorate_trees_unready", "Earlier name of `quorate_trees_being_built`.", _trees_being_built),
     Series("quorate_hints_expired_total", "counter", "Always 0: hints do not expire.", _one(lambda _: 0)),
     # One labelled metric exports all of the node's counters.
     Series("quorate_events_total", "counter", "All counters in `quorate status --json`, by name.",
            lambda facts: [((event,), count) for event, count in facts.report["counters"].items()], ("event",)),
 )  # fmt: skip
+
+
+REGIONAL = "quorate_region_"
+"""Series with this prefix are left out if the cluster has only one region."""
+_BOUNDS = [repr(bound / 1000) for bound in BOUNDS_MS]
+
+
+class Metrics(Collector):
+    """Produces the response to `GET /metrics`, and calls `facts` once for each scrape.
+
+    It is a custom collector, because the library's own counters take a lock for every increment.
+    """
+
+    def __init__(self, facts: Callable[[], Facts]) -> None:
+        self._facts = facts
+        self._registry = CollectorRegistry(auto_describe=False)  # Otherwise registering would scrape the node.
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+        GCCollector(registry=self._registry)
+
+    def collect(self) -> Iterator[Metric]:
+        facts = self._facts()
+        families = (_family(series, facts) for series in SERIES)
+        return (family for family in families if family.samples or not family.name.startswith(REGIONAL))
+
+    def scrape(self) -> tuple[str, bytes]:
+        """Return the content type and the body of the response."""
+        return CONTENT_TYPE_LATEST, generate_latest(self._registry)
+
+
+def _family(series: Series, facts: Facts) -> Metric:
+    if series.kind == "histogram":
+        histograms = HistogramMetricFamily(series.name, series.help, labels=series.labels)
+        for labels, histogram in series.read(facts):
+            histograms.add_metric(labels, _cumulative(histogram), histogram.sum_ms / 1000)
+        return histograms
+    kind = CounterMetricFamily if series.kind == "counter" else GaugeMetricFamily
+    family = kind(series.name, series.help, labels=series.labels)
+    for labels, value in series.read(facts):
+        family.add_metric(labels, value)
+    return family
+
+
+def _cumulative(histogram: LatencyHistogram) -> list[tuple[str, float]]:
+    """Convert `histogram` to Prometheus buckets: each upper bound in seconds, and the number of requests within it."""
+    return list(zip([*_BOUNDS, "+Inf"], accumulate(histogram.counts), strict=True))
