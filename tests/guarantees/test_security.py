@@ -33,7 +33,7 @@ from quorate.node.requests import ForwardPut, PutRequest
 from quorate.server.directory.data_directory import OTHERS, DataDirectory
 from tests.conftest import Cluster as RealCluster
 from tests.conftest import MakeCluster, run_cli
-from tests.peer_cluster import CLUSTER_ID, SeededRng
+from tests.peer_cluster import CLUSTER_ID
 from tests.transport_peers import TLS, Peer, RawPeer, members, started
 from tests.unit.fake_store import FakeStore
 from tests.unit.resp_session import Session, command
@@ -266,7 +266,7 @@ def test_the_secret_does_not_reveal_the_key_of_the_members(shared_cluster: RealC
         address = shared_cluster.members[0].peer_address
         secret = bytes.fromhex(shared_cluster.plan.cluster.secret)
         for id, key in (("9" * 32, ""), (shared_cluster.members[1].id, ""), (shared_cluster.members[1].id, "5" * 64)):
-            answer = await ask(address, candidacy(shared_cluster, id, key=key), secret, "", SeededRng(), TLS)
+            answer = await ask(address, candidacy(shared_cluster, id, key=key), secret, "", TLS)
             assert not isinstance(answer.reply, Candidacy)
             metadata = of_value(answer.reply.ring)
             assert len(metadata.ring.members) == 3 and metadata.secrets == []
@@ -280,7 +280,7 @@ def test_a_node_without_the_secret_cannot_ask_to_join(shared_cluster: RealCluste
     async def main() -> None:
         address = shared_cluster.members[0].peer_address
         with pytest.raises(PeerError, match="wrong secret"):
-            await ask(address, candidacy(shared_cluster, "9" * 32), b"a guess of the secret", "", SeededRng(), TLS)
+            await ask(address, candidacy(shared_cluster, "9" * 32), b"a guess of the secret", "", TLS)
 
     run(main())
 

@@ -30,16 +30,7 @@ from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.secrets import ClusterSecret, id_of_key
-from tests.peer_cluster import (
-    CLUSTER_ID,
-    SECRET,
-    ManualTime,
-    SeededRng,
-    credentials,
-    make_identity,
-    make_member,
-    member_id,
-)
+from tests.peer_cluster import CLUSTER_ID, SECRET, ManualTime, credentials, make_identity, make_member, member_id
 from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members, peer_states, started
 
 pytestmark = pytest.mark.integration
@@ -66,7 +57,7 @@ def test_a_candidate_is_heard_and_answered_and_is_no_peer(run: Callable[[Any], N
         peer.handler.answer = REPLY
         async with started(peer) as log:
             for _ in range(2):
-                answer = await ask(peer.member.peer_address, CANDIDACY, SECRET, "", SeededRng(), TLS)
+                answer = await ask(peer.member.peer_address, CANDIDACY, SECRET, "", TLS)
                 assert answer == ("n1", CLUSTER_ID, REPLY)
             assert peer.handler.candidacies == [CANDIDACY] * 2
             assert peer.handler.events == [] and not peer.transport.connected(CANDIDATE)
@@ -90,7 +81,7 @@ def test_who_is_between_a_candidate_and_a_member_cannot_pose_as_the_candidate(ru
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(connection_module, "proven_key", lambda proof, at: seen.append(proof) or proven(proof, at))
             async with started(relay, member):
-                await ask(relay.member.peer_address, candidacy, SECRET, "", SeededRng(), TLS)
+                await ask(relay.member.peer_address, candidacy, SECRET, "", TLS)
                 raw = await raw_candidate(member)
                 raw.write(encode_messages([replace(candidacy, key=seen[0])]))
                 await member.until(lambda: member.handler.candidacies != [])
@@ -142,7 +133,7 @@ def test_a_candidate_without_the_secret_or_of_another_cluster_is_refused(run: Ca
                 (SECRET, "d2" * 16, RefusalCode.WRONG_CLUSTER),
             ):
                 with pytest.raises(HandshakeRefused) as refused:
-                    await ask(peer.member.peer_address, CANDIDACY, secret, cluster_id, SeededRng(), TLS)
+                    await ask(peer.member.peer_address, CANDIDACY, secret, cluster_id, TLS)
                 assert refused.value.code == code
             assert peer.handler.candidacies == []
 
@@ -432,7 +423,7 @@ def test_a_member_gets_its_identity_back_only_where_it_is(run: Callable[[Any], N
         peer = Peer(1, both)
         peer.handler.answer = CandidacyReply(whole, "", 60, returns_as=member_id(2))
         async with started(peer):
-            reply = (await ask(peer.member.peer_address, CANDIDACY, SECRET, "", SeededRng(), TLS)).reply
+            reply = (await ask(peer.member.peer_address, CANDIDACY, SECRET, "", TLS)).reply
             assert isinstance(reply, CandidacyReply)
             assert (reply.returns_as, of_value(reply.ring).secrets) == ((member_id(2), [pair]) if given else ("", []))
             assert given or "connects from 127.0.0.1" in reply.waits_for

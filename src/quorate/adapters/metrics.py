@@ -20,6 +20,10 @@ from prometheus_client.registry import Collector
 
 from quorate.base.measures import BOUNDS_MS, LatencyHistogram, Measures
 
+REGIONAL = "quorate_region_"
+"""Series with this prefix are left out if the cluster has only one region."""
+_BOUNDS = [repr(bound / 1000) for bound in BOUNDS_MS]
+
 
 class Facts(msgspec.Struct, frozen=True):
     report: dict[str, Any]
@@ -315,11 +319,6 @@ SERIES: tuple[Series, ...] = (
     Series("quorate_events_total", "counter", "All counters in `quorate status --json`, by name.",
            lambda facts: [((event,), count) for event, count in facts.report["counters"].items()], ("event",)),
 )  # fmt: skip
-
-
-REGIONAL = "quorate_region_"
-"""Series with this prefix are left out if the cluster has only one region."""
-_BOUNDS = [repr(bound / 1000) for bound in BOUNDS_MS]
 
 
 class Metrics(Collector):

@@ -27,7 +27,6 @@ from msgspec.structs import replace
 from quorate import __version__
 from quorate._compiled import BUILD, COMPILED
 from quorate._platform import allow_open_files, clock_is_synchronised, file_system_type, memory_bytes, sync_data
-from quorate.adapters.runtime.system import SystemRng
 from quorate.adapters.transport.candidate import hello_of
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import PeerError, StartupError
@@ -359,7 +358,7 @@ def check_clock(peers: Sequence[Peer], skew_max_ms: int) -> Finding:
 async def _ask(address: str, numeric: str, tls: PeerTls) -> Peer:
     began, began_ms = time.monotonic(), time.time() * 1000
     try:
-        hello = await hello_of(numeric, new_id(), SystemRng(), tls)
+        hello = await hello_of(numeric, new_id(), tls)
     except TimeoutError:
         return Peer(address, "no answer")
     except (OSError, PeerError) as error:

@@ -112,10 +112,10 @@ def run_node(
             log_as(configuration, identity.name, attached)
         upgrade_directory(configuration, locked)
 
+    options = (attached, wrap_engine, clock or SystemClock(), supervised, load)
     healing: StoreHealing | None = None
     with closing(DataDirectory.open(Path(configuration.data), prepare=upgrade)) as directory:
         while True:
-            options = (attached, wrap_engine, clock or SystemClock(), supervised, load)
             process = NodeProcess(configuration, directory, *options, healing)
             try:
                 return process.start()

@@ -11,6 +11,7 @@ import ssl
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from secrets import token_bytes
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -27,7 +28,6 @@ from quorate.base.limits import (
     KIB,
     PEER_CONNECTIONS_MAX,
 )
-from quorate.base.ports import Rng
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.net.address import split_address
 from quorate.net.codec import Codec, encode_messages
@@ -47,7 +47,7 @@ class Answer(NamedTuple):
     reply: CandidacyReply | Candidacy
 
 
-async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str, rng: Rng, tls: PeerTls) -> Answer:
+async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str, tls: PeerTls) -> Answer:
     """Send `candidacy` to the node at `address`, and return its answer. The private `key` is replaced by a proof.
 
     `cluster_id` is the cluster to join, or "" if unknown. Raises `HandshakeRefused` if either side refuses the other,
@@ -55,7 +55,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
     """
     # Offer the lowest level, so that an old release answers, and this side can refuse it with advice on upgrading.
     identity = Identity(cluster_id, CANDIDATE, candidacy.id, candidacy.name, wire_version_min=FIRST_LEVEL)
-    handshake = Handshake(Role.DIALER, identity, Credentials((secret,)), {}, rng.token_bytes(NONCE_BYTES))
+    handshake = Handshake(Role.DIALER, identity, Credentials((secret,)), {}, token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CANDIDACY_TIMEOUT_MS / 1000), _connected(address, tls) as link:
         body = handshake.start(link.channel)
         while body is not None:
@@ -75,7 +75,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
 
 @asynccontextmanager
 async def answering(
-    address: str, candidacy: Candidacy, secret: bytes, rng: Rng, on_asked: Callable[[Candidacy], None], tls: PeerTls
+    address: str, candidacy: Candidacy, secret: bytes, on_asked: Callable[[Candidacy], None], tls: PeerTls
 ) -> AsyncIterator[None]:
     """Listen at `address`, and answer other candidates with `candidacy`. `on_asked` is called with each of theirs.
 
@@ -86,7 +86,7 @@ async def answering(
 
     async def converse(link: _Link) -> None:
         identity = Identity("", CANDIDATE, candidacy.id, candidacy.name, wall_ms=int(time.time() * 1000))
-        handshake = Handshake(Role.ACCEPTOR, identity, Credentials((secret,)), {}, rng.token_bytes(NONCE_BYTES))
+        handshake = Handshake(Role.ACCEPTOR, identity, Credentials((secret,)), {}, token_bytes(NONCE_BYTES))
         handshake.start(tls.channel)
         while not handshake.done:
             link.write(handshake.receive(await link.frame()) or b"")
@@ -138,15 +138,13 @@ class Hello(NamedTuple):
     """The feature level of the node's ring, if it is a member."""
 
 
-async def cluster_at(
-    address: str, node_id: str, secrets: tuple[bytes, ...], rng: Rng, tls: PeerTls
-) -> tuple[str, bool]:
+async def cluster_at(address: str, node_id: str, secrets: tuple[bytes, ...], tls: PeerTls) -> tuple[str, bool]:
     """Return the cluster id that the member at `address` reports, and whether it has proved one of `secrets`.
 
     Raises `PeerError` if there is no member, and `OSError` on a network error or timeout.
     """
     identity = Identity("", CANDIDATE, node_id, "a member that starts")
-    handshake = Handshake(Role.DIALER, identity, Credentials(secrets), {}, rng.token_bytes(NONCE_BYTES))
+    handshake = Handshake(Role.DIALER, identity, Credentials(secrets), {}, token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _connected(address, tls) as link:
         link.write(handshake.start(link.channel) or b"")
         proof = handshake.receive(await link.frame())
@@ -162,7 +160,7 @@ async def cluster_at(
         return handshake.peer_cluster_id, handshake.done
 
 
-async def hello_of(address: str, node_id: str, rng: Rng, tls: PeerTls) -> Hello:
+async def hello_of(address: str, node_id: str, tls: PeerTls) -> Hello:
     """Return the hello of the node at `address`, whatever its feature level. Neither side authenticates.
 
     Raises `PeerError` if no other node answers there, and `OSError` on a network error or after
@@ -171,7 +169,7 @@ async def hello_of(address: str, node_id: str, rng: Rng, tls: PeerTls) -> Hello:
     identity = Identity(
         "", CANDIDATE, node_id, "a member that starts", wire_version_min=FIRST_LEVEL, admits_lower_levels=True
     )
-    handshake = Handshake(Role.DIALER, identity, _NOTHING_PROVEN, {}, rng.token_bytes(NONCE_BYTES))
+    handshake = Handshake(Role.DIALER, identity, _NOTHING_PROVEN, {}, token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _connected(address, tls) as link:
         link.write(handshake.start() or b"")
         handshake.receive(await link.frame())

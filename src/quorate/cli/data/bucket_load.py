@@ -55,7 +55,13 @@ BLOCKS_AT_ONCE: Final = 8
     "  quorate bucket load products part-1.csv part-2.csv --key sku",
 )
 @click.argument("bucket")
-@click.argument("files", nargs=-1, required=True, metavar="FILE...", type=LocalPath(exists=True, allow_dash=True))
+@click.argument(
+    "files",
+    nargs=-1,
+    required=True,
+    metavar="FILE...",
+    type=LocalPath(exists=True, allow_dash=True),
+)
 @click.option("--key", "key_field", metavar="FIELD", help="Load rows of another program, with their keys in FIELD.")
 @layout_options
 @click.option("--allow-empty", is_flag=True, help="Replace the bucket even if the files have no rows.")

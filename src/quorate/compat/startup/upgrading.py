@@ -26,7 +26,6 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.adapters.runtime.system import SystemRng
 from quorate.adapters.transport.candidate import hello_of
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import PeerTls
@@ -167,7 +166,7 @@ def levels_at(addresses: Sequence[str], cluster_id: str, tls: PeerTls) -> dict[s
 
 async def _level_at(address: str, cluster_id: str, tls: PeerTls) -> int | None:
     try:
-        hello = await hello_of(address, _NODE_ID, SystemRng(), tls)
+        hello = await hello_of(address, _NODE_ID, tls)
     except (HandshakeRefused, CallerError, TimeoutError):
         return None
     except (OSError, PeerError):

@@ -22,13 +22,13 @@ import logging
 import secrets
 import socket
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from typing import Any, NamedTuple
 
 import uvloop
 from msgspec.structs import replace
 
 from quorate import __version__
-from quorate.adapters.runtime.system import SystemRng
 from quorate.adapters.transport.candidate import answering, ask, cluster_at
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import PeerTls
@@ -144,7 +144,7 @@ async def _clusters_at(
 ) -> dict[str, tuple[str, bool]]:
     asked = addresses[:CANDIDACY_MEMBERS_MAX]
     answers = await asyncio.gather(
-        *(cluster_at(address, node_id, secrets, SystemRng(), tls) for address in asked), return_exceptions=True
+        *(cluster_at(address, node_id, secrets, tls) for address in asked), return_exceptions=True
     )
     for answer in answers:
         if isinstance(answer, BaseException) and not isinstance(answer, OSError | PeerError | CallerError):
@@ -206,7 +206,6 @@ class Waiting:
         self._emit = emit
         self._secret = decode_secret(application.settings.secret)
         self._cluster_id = application.cluster_id
-        self._rng = SystemRng()
         self.doing = ""
         """What the node is waiting for, as the end of the sentence "This node is …"."""
         self._answered = False
@@ -223,14 +222,12 @@ class Waiting:
         self._newest: RingValue | None = None
         self._members: list[Member] = []
         self._founders = Founders(application.candidacy) if application.candidacy.peers else None
-        self._missing: list[str] | None = []
-        """The missing founders that were logged last, or None if another state has been logged since."""
-        self._other_secret: dict[str, bool] = {}
+        self._other_secret: set[str] = set()
         """Addresses that have refused this node for its cluster secret."""
         self._joined: Became | None = None
         self._asking: dict[str, asyncio.Task[None]] = {}
         self._asked_up_to = 0
-        self._silent: dict[str, bool] = {}
+        self._silent: set[str] = set()
         """Addresses that did not answer the last question."""
         self._said: set[tuple[str, str]] = set()
 
@@ -241,19 +238,13 @@ class Waiting:
         """
         application = self._application
         self._report(f"looking for a cluster at {', '.join(application.addresses)}")
-        if self._founders is None:
+        async with AsyncExitStack() as stack:
+            if (founders := self._founders) is not None:
+                now_s = asyncio.get_running_loop().time
+                own = application.listen, application.candidacy, self._secret
+                answers = answering(*own, lambda other: founders.on_asked(other, now_s()), application.tls)
+                await stack.enter_async_context(answers)
             await self._ask_all(stopping)
-        else:
-            founders, now_s = self._founders, asyncio.get_running_loop().time
-            async with answering(
-                application.listen,
-                application.candidacy,
-                self._secret,
-                self._rng,
-                lambda candidacy: founders.on_asked(candidacy, now_s()),
-                application.tls,
-            ):
-                await self._ask_all(stopping)
         if self._failure:
             raise StartupError(self._failure)
         return self._joined
@@ -287,25 +278,26 @@ class Waiting:
 
     async def _ask(self, address: str) -> None:
         asked_s = asyncio.get_running_loop().time()
-        self._silent.pop(address, None)
+        self._silent.discard(address)
         candidate = None
         try:
             application = self._application
-            answer = await ask(
-                address, application.candidacy, self._secret, self._cluster_id, self._rng, application.tls
-            )
+            answer = await ask(address, application.candidacy, self._secret, self._cluster_id, application.tls)
         except HandshakeRefused as error:
             if error.code == RefusalCode.WRONG_SECRET:
-                self._other_secret[address] = True
-            self._on_refusal(address, error)
+                self._other_secret.add(address)
+            if self._trusts_one_address or error.proven:
+                self._fail(f"{address} does not let this node in: {error}")
+            else:
+                self._say_once(address, f"does not let this node in: {error}")
         except (OSError, PeerError, CallerError) as error:
-            self._silent[address] = True
+            self._silent.add(address)
             if isinstance(error, PeerError) and self._trusts_one_address:
                 self._fail(f"{address} is no peer port of a member: {error}")
             if self._founders is None or isinstance(error, PeerError):
                 self._say_once(address, f"cannot be asked: {str(error) or type(error).__name__}; trying on")
         else:
-            self._other_secret.pop(address, None)
+            self._other_secret.discard(address)
             if isinstance(answer.reply, Candidacy):
                 candidate = answer.reply
             elif self._founders is None or self._founders.believes(asked_s):
@@ -321,12 +313,6 @@ class Waiting:
         """True if only one address is known and none has answered, so that a refusal there must be this node's
         mistake."""
         return not self._answered and len(self._application.addresses) == 1
-
-    def _on_refusal(self, address: str, refusal: HandshakeRefused) -> None:
-        if self._trusts_one_address or refusal.proven:
-            self._fail(f"{address} does not let this node in: {refusal}")
-        else:
-            self._say_once(address, f"does not let this node in: {refusal}")
 
     def _on_answer(self, name: str, cluster_id: str, reply: CandidacyReply) -> None:
         self._cluster_id = cluster_id
@@ -383,21 +369,13 @@ class Waiting:
         if self._answered or self._over:
             return
         if self._other_secret:
-            doing = (
+            self._report(
                 f"refused by {', '.join(sorted(self._other_secret))}: there is another cluster secret. Start all nodes "
                 "with the same one. `quorate secret show --data DIR` prints it on the host of a member"
             )
-            if doing != self.doing:
-                self._missing = None
-                self._report(doing)
-            return
-        if self._founders is None:
-            return
-        missing = self._founders.missing
-        if missing != self._missing:
-            self._missing = missing
+        elif self._founders is not None:
             first = self._application.candidacy.peers[0]
-            if missing:
+            if missing := self._founders.missing:
                 self._report(f"waiting for {', '.join(missing)} to start. Then {first} creates the cluster")
             else:
                 self._report(f"waiting for {first} to create the cluster: all nodes of --peers are running")
@@ -451,9 +429,10 @@ class Waiting:
         self._emit("waiting", node_id=candidacy.id, cluster_id=self._cluster_id, member=first.client_address)
 
     def _report(self, doing: str) -> None:
-        """Log what the node is `doing`, and report it in health checks."""
-        self.doing = doing
-        log.info("%s", doing)
+        """Log what the node is `doing` if that has changed, and report it in health checks."""
+        if doing != self.doing:
+            self.doing = doing
+            log.info("%s", doing)
 
     def _fail(self, reason: str) -> None:
         self._failure = self._failure or reason

@@ -9,10 +9,10 @@ import pytest
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import MIB
-from quorate.cli.import_export.redis import health
+from quorate.cli.import_export.redis import source as source_module
 from quorate.cli.import_export.redis.contents import plans
-from quorate.cli.import_export.redis.health import Health, Room, wait_for_primary
 from quorate.cli.import_export.redis.servers import Pace, Server
+from quorate.cli.import_export.redis.source import Health, Room, wait_for_primary
 
 CACHE = {"maxmemory": 100 * MIB, "used_memory": 96 * MIB, "maxmemory_policy": "allkeys-lru", "evicted_keys": 7}
 REPLICA = {"role": "slave", "master_link_status": "up", "slave_repl_offset": 14}
@@ -59,8 +59,8 @@ def test_an_eviction_or_a_lost_primary_ends_the_import():
 
 
 def test_a_replica_must_receive_something_from_its_primary(monkeypatch):
-    monkeypatch.setattr(health, "time", SimpleNamespace(monotonic=count().__next__))
-    monkeypatch.setattr(health, "pause", lambda: None)
+    monkeypatch.setattr(source_module, "time", SimpleNamespace(monotonic=count().__next__))
+    monkeypatch.setattr(source_module, "pause", lambda: None)
     wait_for_primary(Scripted(*[REPLICA] * 10, REPLICA | {"slave_repl_offset": 28}), 0)
     with pytest.raises(Unavailable, match="nothing"):
         wait_for_primary(Scripted(REPLICA), 0)

@@ -20,7 +20,6 @@ from xxhash import xxh3_128_intdigest
 from quorate.base.hyperloglog import REGISTER_MAX, REGISTERS
 from quorate.base.limits import VALUE_BYTES_CEILING
 from quorate.cli.import_export.redis import streams
-from quorate.cli.import_export.redis.health import Room
 from quorate.cli.import_export.redis.servers import (
     COUNT_MAX,
     FIRST_COUNT,
@@ -32,7 +31,7 @@ from quorate.cli.import_export.redis.servers import (
     encode,
     pages,
 )
-from quorate.cli.import_export.redis.source import Shard
+from quorate.cli.import_export.redis.source import Room, Shard
 
 _SCANS = {b"hash": (b"HSCAN", b"HSET"), b"set": (b"SSCAN", b"SADD"), b"zset": (b"ZSCAN", b"ZADD")}
 _WORDS_OF_MEMBER = {b"HSET": 2, b"SADD": 1, b"ZADD": 2, b"RPUSH": 1}

@@ -38,9 +38,8 @@ from quorate.cli.import_export.journal import (
     writing_journal,
 )
 from quorate.cli.import_export.redis.copier import Copier
-from quorate.cli.import_export.redis.health import wait_for_primary
 from quorate.cli.import_export.redis.servers import RESHARDED, RESTARTED, Command, Server
-from quorate.cli.import_export.redis.source import Shard, Source
+from quorate.cli.import_export.redis.source import Shard, Source, wait_for_primary
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
 from quorate.client.wire.credentials import login_arguments
