@@ -18,9 +18,9 @@ digest stands for all of them (`dead_runs`).
 
 from __future__ import annotations
 
-import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -51,6 +51,7 @@ from quorate.dynamo.quorum.get_operation import NO_ROOM
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
+from quorate.net.waits import Wait, pause, together
 from quorate.node.context import NodeContext
 from quorate.node.listing.messages import (
     SCAN_PARTITIONS_MAX,
@@ -73,7 +74,6 @@ SETTLED_MS: Final = 500
 _LEAVING_OUT_LEVEL: Final = 10
 _PASSING: Final = (Status.NOT_READY, Status.STALE_RING)
 
-KeysReply = Callable[[KeysPage | Failure], None]
 Place = tuple[int, bytes]
 """A position in the walk: (partition, the key at which to continue)."""
 Candidate = tuple[int, bytes, int]
@@ -90,26 +90,23 @@ def decode_cursor(cursor: str, partitions: int) -> tuple[int, bytes]:
     """Return the position that a cursor stands for. Raises `CallerError`."""
     if not cursor:
         return 0, b""
-    problem = CallerError("the cursor is malformed; pass the one that the previous page returned, unchanged")
-    if len(cursor) > 2 * KEY_BYTES_MAX:
-        raise problem
-    try:
-        raw = urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4))
-    except (binascii.Error, UnicodeEncodeError, ValueError):
-        raise problem from None
-    if not 2 <= len(raw) <= 1 + STORAGE_KEY_BYTES_MAX or int.from_bytes(raw[:2], "big") >= partitions:
-        raise problem
-    return int.from_bytes(raw[:2], "big"), raw[2:]
+    raw = b""
+    if len(cursor) <= 2 * KEY_BYTES_MAX:
+        with suppress(ValueError):
+            raw = urlsafe_b64decode(cursor + "=" * (-len(cursor) % 4))
+    partition = int.from_bytes(raw[:2], "big")
+    if not 2 <= len(raw) <= 1 + STORAGE_KEY_BYTES_MAX or partition >= partitions:
+        raise CallerError("the cursor is malformed; pass the one that the previous page returned, unchanged")
+    return partition, raw[2:]
 
 
 class Listing:
     """Collects one page."""
 
-    def __init__(self, node: NodeContext, scanner: Scanner, request: KeysRequest, reply: KeysReply) -> None:
+    def __init__(self, node: NodeContext, scanner: Scanner, request: KeysRequest) -> None:
         self._node = node
         self._scanner = scanner
         self._request = request
-        self._reply = reply
         self._limit = min(request.limit, LIST_PAGE_KEYS_MAX)
         self._timeout_ms = request.timeout_ms or node.ports.options.request_timeout_ms
         self._started_ms = node.ports.clock.monotonic_ms()
@@ -128,8 +125,8 @@ class Listing:
         self._last_partition = node.view.ring.partitions - 1
         self._partition = 0
         self._next_key = b""
-        self._began = (0, b"")
         self._asked: dict[int, list[int]] = {}
+        """The replicas that the latest request has asked, by partition."""
         self._silent: dict[int, bool] = {}
         """The members that have failed to answer. They are not asked again for this page."""
         self._lagging: list[int] = []
@@ -138,24 +135,45 @@ class Listing:
         self._differed_at: bytes | None = None
         """The last key that all replicas had reached when they last left out different records."""
 
-    def start(self) -> None:
+    async def page(self) -> KeysPage | Failure:
         try:
-            if self._limit < 1:
-                raise CallerError("limit must be at least 1")
             self._begin_walk()
         except CallerError as error:
-            self._reply(Failure("caller", str(error)))
-            return
+            return Failure("caller", str(error))
         if len(self._request.prefix) > KEY_BYTES_MAX:
-            self._reply(KeysPage([], ""))  # No key can have this prefix, and peers would refuse it.
-            return
+            return KeysPage([], "")  # No key can have this prefix, and peers would refuse it.
         if self._partition > self._last_partition:
-            self._reply(KeysPage([], ""))  # This segment of a parallel scan has no partitions left.
-            return
-        self._next_window()
+            return KeysPage([], "")  # This segment of a parallel scan has no partitions left.
+        began = self._partition, self._next_key
+        failure = await self._walk()
+        self._release_registers()
+        self._node.load.memory.end_read(self._counted_bytes)
+        if failure is not None and (self._partition, self._next_key) == began:
+            return failure  # If the walk has advanced, a failure only ends the page early.
+        cursor = "" if self._partition > self._last_partition else encode_cursor(self._partition, self._next_key)
+        keys = self._found
+        if self._request.bucket == ALL_BUCKETS:
+            keys = [canonical_name(*split_listed_key(ALL_BUCKETS, key)) for key in keys]
+        return KeysPage(keys, cursor, self._results)
+
+    async def _walk(self) -> Failure | None:
+        """Add keys to the page until it is full or late, or the walk has ended."""
+        while not isinstance(answers := await self._ask(), Failure):
+            if self._note_silent(answers):
+                continue  # Each retry has fewer members to ask, so the retries end.
+            if merged := self._merge(answers):
+                if failure := await self._decide(*merged):
+                    return failure
+                full = len(self._found) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
+                if self._partition > self._last_partition or full or self._is_late() or not self._count_bytes():
+                    return None
+            await pause(self._node.ports, 0)
+        return answers
 
     def _begin_walk(self) -> None:
         """Set the walk's first and last position from the cursor and the prefix. Raises `CallerError`."""
+        if self._limit < 1:
+            raise CallerError("limit must be at least 1")
         request = self._request
         partitions = self._node.view.ring.partitions
         self._partition, self._next_key = decode_cursor(request.cursor, partitions)
@@ -175,7 +193,6 @@ class Listing:
                 raise CallerError(f"a range begins and ends with what follows '{begins}' in the keys: leave that out")
             if len(request.prefix + bound) > KEY_BYTES_MAX:
                 raise CallerError(f"a key has at most {KEY_BYTES_MAX} bytes, so no range begins or ends with more")
-        self._began = self._partition, self._next_key
 
     def _enter_segment(self, partitions: int) -> None:
         """Limit the walk to the partitions of `request.segment`, one part of a parallel scan. Raises `CallerError`."""
@@ -188,7 +205,7 @@ class Listing:
             if self._partition not in segment:
                 raise CallerError(OTHER_SEGMENT)
 
-    def _next_window(self) -> None:
+    async def _ask(self) -> Answers | Failure:
         """Ask R replicas of each of the next partitions."""
         end = min(self._partition + SCAN_PARTITIONS_MAX, self._last_partition + 1)
         positions: dict[int, list[ScanPosition]] = {}
@@ -198,13 +215,16 @@ class Listing:
             if isinstance(chosen, Failure):
                 if self._asked:
                     break  # The partitions before this one can be listed, so the page may end here.
-                self._stop(chosen)
-                return
+                return chosen
             self._asked[partition] = chosen
             position = self._position(partition)
             for member in chosen:
                 positions.setdefault(member, []).append(position)
-        self._ask(positions)
+        # Leave half of the time for asking others, in case these members do not answer.
+        remaining_ms = int(min(self._deadline_ms - self._node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
+        if remaining_ms <= 0:
+            return self._node.peers.shortage("the keys could not be listed in time", [*self._silent], self._lagging, 0)
+        return await Wait[Answers](partial(self._send, positions, remaining_ms))
 
     def _choose(self, partition: int) -> list[int] | Failure:
         """Choose R replicas of the partition for each bucket that is being listed."""
@@ -242,14 +262,11 @@ class Listing:
             return partition, key + b"\x00"
         return (partition, key) if key > self._begin else (partition + 1, b"")
 
-    def _ask(self, positions: dict[int, list[ScanPosition]]) -> None:
+    def _send(
+        self, positions: dict[int, list[ScanPosition]], remaining_ms: int, done: Callable[[Answers], None]
+    ) -> None:
         node = self._node
-        # Leave half of the time for asking others, in case these members do not answer.
-        remaining_ms = int(min(self._deadline_ms - node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
-        if remaining_ms <= 0:
-            self._stop(node.peers.shortage("the keys could not be listed in time", [*self._silent], self._lagging, 0))
-            return
-        gather = GatherOperation(node.peers, remaining_ms, self._merge)
+        gather = GatherOperation(node.peers, remaining_ms, done)
         questions: dict[int, Scan] = {}
         now_ms = node.ports.clock.wall_ms()
         for member, wanted in positions.items():
@@ -305,8 +322,8 @@ class Listing:
             self._node.load.memory.end_read(self._scanned_bytes)
             self._scanned = {}
 
-    def _merge(self, answers: Answers) -> None:
-        """Merge the replicas' lists for each partition, up to the last key that all R lists cover."""
+    def _note_silent(self, answers: Answers) -> bool:
+        """Remember the members that have failed to answer, and return True if there are any."""
         asked_members = {member: True for asked in self._asked.values() for member in asked}
         first = next(iter(self._asked))
         silent = [
@@ -317,11 +334,13 @@ class Listing:
             or (member in self._asked[first] and all(found.partition != first for found in answers[member].partitions))
         ]
         if silent:
-            # Retry without these members. Each retry has fewer to ask, so the retries end.
             self._silent.update(dict.fromkeys(silent, True))
             self._lagging += [member for member, answer in answers.items() if answer.status in _PASSING]
-            self._next_window()
-            return
+        return bool(silent)
+
+    def _merge(self, answers: Answers) -> tuple[list[Candidate], Place] | None:
+        """Merge the replicas' lists for each partition, up to the last key that all R lists cover. Returns None if the
+        request must be repeated."""
         listed: dict[int, dict[int, ScannedPartition]] = {}
         for member, message in answers.items():
             if message.status == Status.OK:
@@ -339,23 +358,17 @@ class Listing:
             if any(scanned.left_out != whole[0].left_out for scanned in whole):
                 if reached is not None:
                     break
-                self._ask_again(end)
-                return
+                # One replica may merely know fewer runs, and then gets further each time. Otherwise all must list
+                # every key.
+                self._leaves_out = end is not None and end != self._differed_at and not self._is_late()
+                self._differed_at = end
+                return None
             candidates += self._candidates(partition, merged)
             reached = (partition + 1, b"") if end is None else self._after(partition, end)
             if end is not None or len(candidates) > room:
                 break
         assert reached is not None, "every replica lists at least the first partition that it was asked for"
-        self._decide(candidates, reached)
-
-    def _ask_again(self, end: bytes | None) -> None:
-        """Repeat a request whose replicas have left out different records.
-
-        One of them may merely know fewer runs, and then gets further each time. Otherwise they must list every key.
-        """
-        self._leaves_out = end is not None and end != self._differed_at and not self._is_late()
-        self._differed_at = end
-        self._node.ports.scheduler.call_soon(self._next_window)
+        return candidates, reached
 
     def _is_late(self) -> bool:
         return self._node.ports.clock.monotonic_ms() - self._started_ms >= LIST_PAGE_MS
@@ -383,7 +396,7 @@ class Listing:
                 candidates.append((partition, item.key, item.digest))
         return candidates
 
-    def _decide(self, candidates: list[Candidate], reached: Place) -> None:
+    async def _decide(self, candidates: list[Candidate], reached: Place) -> Failure | None:
         """Read the keys on which replicas differ, or all keys if values are wanted. Then add them to the page."""
         found: Found = {}
         doubtful: list[bytes] = []
@@ -402,7 +415,10 @@ class Listing:
                 candidates, reached = candidates[:index], self._after(partition, key)
                 break
         self._release_registers()
-        self._read(doubtful, found, lambda: self._take(candidates, found, reached))
+        if failure := await self._read(doubtful, found):
+            return failure
+        self._take(candidates, found, reached)
+        return None
 
     def _read_here(self, partition: int, key: bytes, digest: int) -> GetResult | None:
         """Read a key from this node's own record. Returns None if a get is needed."""
@@ -425,40 +441,33 @@ class Listing:
         result = result_of(record, stored_key, now_ms, bucket.serialised)
         return without_unread(node, stored_key, record, result, now_ms)
 
-    def _read(self, keys: list[bytes], found: Found, then: Callable[[], None]) -> None:
+    async def _read(self, keys: list[bytes], found: Found) -> Failure | None:
         """Read `keys` with a quorum, some at a time, and add those that hold a value to `found`."""
-        if not keys:
-            then()
-            return
-        if not self._count_bytes():
-            self._stop(Failure("overloaded", NO_ROOM, [], 1_000))
-            return
-        asked, later = keys[:LISTED_READS_MAX], keys[LISTED_READS_MAX:]
-        left = len(asked)
         failures: list[Failure] = []
 
-        def on_result(key: bytes, result: GetResult | Failure) -> None:
-            nonlocal left
-            left -= 1
-            if isinstance(result, Failure):
-                failures.append(result)
-            elif result.found or self._request.deleted:
-                found[key] = result if self._request.values else None
-                if self._request.values:
-                    self._read_bytes += len(msgspec.msgpack.encode(result))
-            if not left:
-                if failures:
-                    self._stop(failures[0])
-                else:
-                    self._read(later, found, then)
+        def get(key: bytes, timeout_ms: int, done: Callable[[None], None]) -> None:
+            def on_result(result: GetResult | Failure) -> None:
+                if isinstance(result, Failure):
+                    failures.append(result)
+                elif result.found or self._request.deleted:
+                    found[key] = result if self._request.values else None
+                    if self._request.values:
+                        self._read_bytes += len(msgspec.msgpack.encode(result))
+                done(None)
 
-        remaining_ms = max(1, int(self._deadline_ms - self._node.ports.clock.monotonic_ms()))
-        for key in asked:
-            request = GetRequest(*split_listed_key(self._request.bucket, key), 0, remaining_ms)
-            self._node.get(request, lambda result, key=key: on_result(key, result))  # type: ignore[misc]
+            self._node.get(GetRequest(*split_listed_key(self._request.bucket, key), 0, timeout_ms), on_result)
+
+        for first in range(0, len(keys), LISTED_READS_MAX):
+            if not self._count_bytes():
+                return Failure("overloaded", NO_ROOM, [], 1_000)
+            remaining_ms = max(1, int(self._deadline_ms - self._node.ports.clock.monotonic_ms()))
+            await together(Wait(partial(get, key, remaining_ms)) for key in keys[first : first + LISTED_READS_MAX])
+            if failures:
+                return failures[0]
+        return None
 
     def _take(self, candidates: list[Candidate], found: Found, reached: Place) -> None:
-        """Add the live keys to the page, up to its limit. Then reply, or continue with the next partitions."""
+        """Add the live keys to the page, up to its limit, and advance the walk."""
         for index, (partition, key, _) in enumerate(candidates, start=1):
             if key not in found:
                 continue
@@ -471,12 +480,6 @@ class Listing:
                     reached = self._after(partition, key)
                 break
         self._partition, self._next_key = reached
-        node = self._node
-        full = len(self._found) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
-        if self._partition > self._last_partition or full or self._is_late() or not self._count_bytes():
-            self._answer(self._page())
-        else:
-            node.ports.scheduler.call_soon(self._next_window)
 
     def _count_bytes(self) -> bool:
         """Charge the page's values to the memory budget for clients. Returns False if there is no room."""
@@ -485,23 +488,6 @@ class Listing:
             return False
         self._counted_bytes = self._read_bytes
         return True
-
-    def _page(self) -> KeysPage:
-        ended = self._partition > self._last_partition
-        cursor = "" if ended else encode_cursor(self._partition, self._next_key)
-        keys = self._found
-        if self._request.bucket == ALL_BUCKETS:
-            keys = [canonical_name(*split_listed_key(ALL_BUCKETS, key)) for key in keys]
-        return KeysPage(keys, cursor, self._results)
-
-    def _stop(self, failure: Failure) -> None:
-        """End the page at its current position, or with `failure` if it has not advanced."""
-        self._answer(failure if (self._partition, self._next_key) == self._began else self._page())
-
-    def _answer(self, result: KeysPage | Failure) -> None:
-        self._release_registers()
-        self._node.load.memory.end_read(self._counted_bytes)
-        self._reply(result)
 
 
 def merge_partition(lists: list[ScannedPartition], reverse: bool = False) -> tuple[list[ScannedKey], bytes | None]:

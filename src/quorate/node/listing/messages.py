@@ -8,15 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.base.errors import PeerError
-from quorate.base.ranges import (
-    BucketOrAll,
-    Count,
-    Hash,
-    KeyBegin,
-    KeyPart,
-    ListedKey,
-    Partition,
-)
+from quorate.base.ranges import BucketOrAll, Count, Hash, KeyBegin, KeyPart, ListedKey, Partition
 from quorate.net.checks import Checks
 from quorate.net.messages import PeerReply, PeerRequest
 
@@ -77,8 +69,7 @@ class Scan(PeerRequest, frozen=True, tag=8):
     positions: Annotated[list[ScanPosition], Meta(max_length=SCAN_PARTITIONS_MAX)]
     limit: Annotated[int, Meta(ge=1, le=SCAN_KEYS_MAX)]
     now_ms: Count = 0
-    """The coordinator's Unix time, so that all replicas agree on which values have expired. With 0, each uses its
-    own."""
+    """The coordinator's Unix time, so that all replicas agree on which values have expired. 0 means their own."""
     reverse: bool = False
     """True to list the keys in descending order."""
     horizon_ms: Count = 0
