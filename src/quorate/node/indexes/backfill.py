@@ -62,12 +62,11 @@ class Backfill(Component):
         self._running = False
 
     async def _round(self) -> bool:
-        """Advance all builds in turn, so that a large bucket does not delay a small one. Returns False to retry
-        later."""
+        """Advance all builds in turn, so that a large bucket does not delay a small one. False means retry later."""
         failed: list[Build] = []
         while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:
             for build in builds:
-                if not await self._admitted(SCAN_CHUNK_RECORDS):
+                if not await self._admitted():
                     return False
                 try:
                     if self._entries.builds.get(build.index.id) is build:
@@ -82,9 +81,9 @@ class Backfill(Component):
             log.error("cannot remove the entries of a dropped index: %s", error)
             return False
 
-    async def _admitted(self, records: int) -> bool:
-        """Wait until the rate limit admits this many records. Returns False if this node must not write."""
-        await admission(self._ports, self._node.load.background, max(1, records // RECORDS_PER_OPERATION))
+    async def _admitted(self) -> bool:
+        """Wait until the rate limit admits one step. Returns False if this node must not write."""
+        await admission(self._ports, self._node.load.background, max(1, SCAN_CHUNK_RECORDS // RECORDS_PER_OPERATION))
         await pause(self._ports, 0)
         return not self._stopped and not self._node.read_only_mode.reason
 
@@ -116,8 +115,7 @@ class Backfill(Component):
                     yield from self._ports.engine.scan(Space.DATA, begin, end)
 
     async def _remove_abandoned(self) -> bool:
-        """Delete the rows of dropped indexes, but stop early if `wake` is called. Returns False if the node must not
-        write."""
+        """Delete the rows of dropped indexes, until `wake` is called. Returns False if the node must not write."""
         start = ROWS
         while not self._again and (row := self._first_row(start)):
             prefix = row[: len(ROWS) + BUILD_BYTES]
@@ -126,7 +124,7 @@ class Backfill(Component):
                 rows = [key for key, _ in islice(self._ports.engine.scan(Space.META, row, start), REMOVED_ROWS_MAX)]
                 self._entries.write([(Space.META, key, None) for key in rows])
                 start = rows[-1]
-            if not await self._admitted(SCAN_CHUNK_RECORDS):
+            if not await self._admitted():
                 return False
         return True
 

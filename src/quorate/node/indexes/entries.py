@@ -70,8 +70,7 @@ _ENTRY_BYTES: Final = 200
 
 
 class IndexEntries:
-    """Maintains and lists all index entries. Create it before any record is written. Methods may raise
-    `StorageError`."""
+    """Maintains and lists all index entries. Create it before any record is written. Methods raise `StorageError`."""
 
     def __init__(
         self, ports: Ports, view: NodeView, storage: NodeStorage, on_disk_failed: Callable[[StorageError], None]
@@ -237,8 +236,7 @@ class IndexEntries:
         return int.from_bytes((stored and opened(stored)) or b"", "big")
 
     def rebuild_if_clock_was_ahead(self, build: Build) -> None:
-        """Rebuild the index if `without_expired` ran while the clock was far ahead, and so may have removed unexpired
-        keys."""
+        """Rebuild the index if `without_expired` ran while the clock was far ahead, and may have removed live keys."""
         if self._pruned_ms(build) > self._ports.clock.wall_ms() + self._ports.options.clock_skew_max_ms:
             self.write([(Space.META, build.prefix + b"x", None), build.moved_to(b"")])
             self.on_work()

@@ -19,6 +19,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.dynamo.quorum.replica import is_current
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
 from quorate.node.component import Component
@@ -62,7 +63,8 @@ class Lookup(Component):
         for _ in range(ATTEMPTS_MAX):
             version = self._view.version
             # Wait at most half of the remaining time, because the caller needs the rest to read the keys.
-            answers = await self._ask(request, max(1, int(ends_ms - clock.monotonic_ms()) // 2), removed_ms)
+            timeout_ms = max(1, int(ends_ms - clock.monotonic_ms()) // 2)
+            answers = await Wait[Answers](partial(self._ask, request, timeout_ms, removed_ms))
             answers = {member: one for member, one in answers.items() if member in (request.members or answers)}
             wanted, needs_all = self._partitions(request), request.slot is not None
             failure = uncovered(self._node, request.bucket, wanted, answers, BUILDING, needs_all)
@@ -83,7 +85,8 @@ class Lookup(Component):
             return partitions_of_segment(request.segment, count)
         return range(request.slot * count // SLOTS, request.slot * count // SLOTS + 1)
 
-    def _ask(self, request: EntriesRequest, timeout_ms: int, removed_ms: int) -> Wait[Answers]:
+    def _ask(self, request: EntriesRequest, timeout_ms: int, removed_ms: int, done: Callable[[Answers], None]) -> None:
+        assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
         view, peers, own = self._view, self._peers, self._ports.number
         bucket, wanted = view.bucket(request.bucket), self._partitions(request)
         asked: dict[int, list[int]] = {}
@@ -94,37 +97,20 @@ class Lookup(Component):
             for member in usable if len(usable) >= bucket.r or request.partial else replicas:
                 asked.setdefault(member, []).append(partition)
         stored = view.bucket_epochs.live(request.bucket)
-
-        def start(resume: Callable[[Answers], None]) -> None:
-            gather = GatherOperation(peers, timeout_ms + peers.patience_ms(list(asked)), resume)
-            questions: dict[int, IndexAsk] = {}
-            for member, partitions in asked.items():
-                limit = min(request.limit, request.limit * len(partitions) // len(wanted) + SPARE_ENTRIES)
-                questions[member] = IndexAsk(
-                    gather.id,
-                    timeout_ms,
-                    view.version,
-                    stored,
-                    request.index,
-                    partitions,
-                    request.span,
-                    limit,
-                    removed_ms,
-                )
-            gather.send(questions)
-            if own in questions:
-                self._answer_when_applied(questions[own], partial(gather.on_reply, own))
-
-        assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
-        return Wait(start)
+        gather = GatherOperation(peers, timeout_ms + peers.patience_ms(list(asked)), done)
+        questions: dict[int, IndexAsk] = {}
+        for member, partitions in asked.items():
+            limit = min(request.limit, request.limit * len(partitions) // len(wanted) + SPARE_ENTRIES)
+            questions[member] = IndexAsk(
+                gather.id, timeout_ms, view.version, stored, request.index, partitions, request.span, limit, removed_ms
+            )
+        gather.send(questions)
+        if own in questions:
+            self._answer_when_applied(questions[own], partial(gather.on_reply, own))
 
     def _on_ask(self, member: int, message: IndexAsk, age_ms: float) -> None:
-        if message.remaining_ms <= age_ms:
-            self._ports.count("expired_requests_dropped")
-        elif message.ring_version == self._view.version:
+        if is_current(self._node.parts, member, message, age_ms, IndexReply):
             self._answer_when_applied(message, partial(self._ports.transport.send, member))
-        elif self._rings.admits(member, message, age_ms) is False:
-            self._ports.transport.send(member, IndexReply(message.id, Status.STALE_RING))
 
     def _answer_when_applied(self, question: IndexAsk, reply: Callable[[IndexReply], object]) -> None:
         def answer(is_applied: bool) -> None:

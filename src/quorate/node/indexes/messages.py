@@ -6,16 +6,8 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from quorate.base.limits import (
-    LIST_PAGE_KEYS_MAX,
-)
-from quorate.base.ranges import (
-    Bucket,
-    Count,
-    Hash,
-    Partitions,
-    Small,
-)
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.base.ranges import Bucket, Count, Hash, Partitions, Small
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.node.indexes.declarations import INDEXES_MAX
 from quorate.node.indexes.feed_protocol import FeedEntry, Position

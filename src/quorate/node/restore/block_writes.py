@@ -7,9 +7,9 @@ halfway does no harm, as the sender repeats it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -46,8 +46,7 @@ class BlockWrites(Component):
         node.peers.dispatch.register({WriteBlock: self._on_block, BlockReply: node.peers.dispatch.on_reply})
 
     async def write(self, blocks: Mapping[int, Block], timeout_ms: int) -> dict[int, list[bytes]]:
-        """Send each member its block. Returns, for each member that stored its whole block, the keys that it already
-        had."""
+        """Send each member its block. For each member that stored all of it, returns the keys that it already had."""
         members = [member for member in blocks if self._peers.usable(member)]
         replies = await together(self._written(member, blocks[member], timeout_ms) for member in members)
         stored: dict[int, list[bytes]] = {}
@@ -60,7 +59,7 @@ class BlockWrites(Component):
     def _written(self, member: int, block: Block, timeout_ms: int) -> Wait[BlockReply | None]:
         version = self._view.version
         if member == self._ports.number:
-            return Wait(partial(self._store, WriteBlock(0, timeout_ms, version, b""), block, 0.0))
+            return Wait(partial(run, self._store(WriteBlock(0, timeout_ms, version, b""), block, 0.0)))
         body = _encode(block)
         self._transfers.count_bytes(len(body))
         return answer(self._peers, member, lambda number: WriteBlock(number, timeout_ms, version, body), timeout_ms)
@@ -80,15 +79,11 @@ class BlockWrites(Component):
         if not all(is_storage_key(key, partitions) for key, _ in block):
             raise PeerError("a peer sent a block with an invalid key")
         self._transfers.count_bytes(len(message.body))
-        self._store(message, block, age_ms, partial(self._ports.transport.send, member))
+        run(self._store(message, block, age_ms), partial(self._ports.transport.send, member))
 
-    def _store(self, request: WriteBlock, block: Block, age_ms: float, reply: Callable[[BlockReply], Any]) -> None:
+    async def _store(self, request: WriteBlock, block: Block, age_ms: float) -> BlockReply:
         if self._waiting >= BLOCKS_WAITING_MAX:
-            reply(BlockReply(request.id, Status.OVERLOADED))
-        else:
-            run(self._stored(request, block, age_ms), reply)
-
-    async def _stored(self, request: WriteBlock, block: Block, age_ms: float) -> BlockReply:
+            return BlockReply(request.id, Status.OVERLOADED)
         clock = self._ports.clock
         deadline_ms = clock.monotonic_ms() + request.remaining_ms - age_ms
 
@@ -96,7 +91,13 @@ class BlockWrites(Component):
             await self._transfers.step()
             if clock.monotonic_ms() >= deadline_ms:
                 raise _Refused(Status.OVERLOADED)
-            self._check(request, block)
+            if request.ring_version != self._view.version:
+                raise _Refused(Status.STALE_RING)
+            if self._read_only_mode.reason or not self._view.serves:
+                raise _Refused(Status.FENCED)
+            held_back = self._bootstrap.held_back
+            if held_back and any(key[0] << 8 | key[1] in held_back for key, _ in block):
+                raise _Refused(Status.NOT_READY)
 
         merge = BlockMerge(self._view, self._storage, block)
         self._waiting += 1
@@ -109,13 +110,3 @@ class BlockWrites(Component):
             self._waiting -= 1
         not_new = sorted({*merge.not_new, *in_tails})
         return BlockReply(request.id, Status.OK if merge.stored == len(block) else Status.FENCED, not_new)
-
-    def _check(self, request: WriteBlock, block: Block) -> None:
-        """Raises `_Refused` unless this node may store the block now."""
-        if request.ring_version != self._view.version:
-            raise _Refused(Status.STALE_RING)
-        if self._read_only_mode.reason or not self._view.serves:
-            raise _Refused(Status.FENCED)
-        held_back = self._bootstrap.held_back
-        if held_back and any(key[0] << 8 | key[1] in held_back for key, _ in block):
-            raise _Refused(Status.NOT_READY)

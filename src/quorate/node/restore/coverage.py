@@ -61,8 +61,7 @@ def _uncovered(
         for quorum in replicated:
             replicas = placements.of(partition, quorum.scheme).sides[0]
             w = quorum.before.w
-            # A region with fewer than n replicas acknowledges a write once a majority of them have it, even if w is
-            # higher.
+            # A region with fewer than n replicas acknowledges a write once a majority has it, even if w is higher.
             if len(replicas) < quorum.before.n:
                 w = min(w, len(replicas) // 2 + 1)
             if sum(partition in copies.get(number, everything) for number in replicas) >= w:
@@ -73,14 +72,12 @@ def _uncovered(
 
 
 def _copies_that_stay(quorum: Quorum) -> int:
-    """The fewest nodes that are sure to hold an acknowledged write at any later time, in a bucket that uses
-    fallbacks."""
+    """The fewest nodes that are sure to keep an acknowledged write, in a bucket that uses fallbacks."""
     return max(1, min(quorum.w // 2 + 1, quorum.n - 1))
 
 
 def straddles_conversion(parts: Collection[ClusterMetadata]) -> bool:
-    """True if a bucket left `conflicts=none` while the backup was being taken. `parts` has each copied member's
-    metadata.
+    """True if a bucket left `conflicts=none` during the backup. `parts` has each copied member's metadata.
 
     Such a backup is unsafe: an undecided Paxos proposal in an early copy would be merged with later writes, and could
     win.

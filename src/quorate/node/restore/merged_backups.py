@@ -38,8 +38,7 @@ since."""
 
 
 class Source(Enum):
-    """The kind of bucket that records were backed up from. The values are arguments of the command `KV.RESTORE
-    MERGE`."""
+    """The kind of bucket that records were backed up from. The values are arguments of `KV.RESTORE MERGE`."""
 
     WRITABLE = b"WRITABLE"
     """A bucket with `conflicts=siblings` or `conflicts=lww`."""
@@ -58,8 +57,7 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
     if pending_of(held) is not None or _have_dropped_each_other(record, held):
         return False
     if record.clock == held.clock:
-        # The cluster already has this version. Send it again, because an earlier restore may have reached too few
-        # replicas.
+        # The cluster has this version. Send it again, because an earlier restore may have reached too few replicas.
         return True
     if source is Source.OWN_REGISTERS and (not serialised or _has_changed_ttl(held)):
         # The bucket has left `conflicts=none` since the backup. That change copied every decided write to all replicas,
@@ -85,8 +83,7 @@ def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> b
 
 
 def outlives(copy: Record, record: Record, now_ms: int) -> bool:
-    """True if a replica's `copy` has extended the TTL: its value is live, although the backed-up `record` shows it as
-    expired."""
+    """True if a replica's `copy` has extended the TTL: its value is live, but expired in the backed-up `record`."""
     found = key_epoch_of(copy, now_ms)
     if not found.lives:
         return False
@@ -134,14 +131,11 @@ def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
         return "deleted_since"
     if backed_up.collection is not None:
         elements = () if found.collection is None else found.collection.elements
-        # For a large collection, compare only the actors that wrote it. Comparing its members would read every page
-        # from disk.
+        # For a large collection, compare only the actors that wrote it. Comparing its members would read every page.
         if are_paged(elements) or backed_up.collection.is_paged:
             shown = not _writers(elements).isdisjoint(_writers(backed_up.collection.elements))
         else:
-            shown = not {element.dot for element in elements}.isdisjoint(
-                element.dot for element in backed_up.collection.elements
-            )
+            shown = not {one.dot for one in elements}.isdisjoint(one.dot for one in backed_up.collection.elements)
     else:
         shown = any(one.value == other.value for one in backed_up.siblings for other in found.siblings)
         # Later increments change a counter's value, so also accept a clock that descends from the backup's.

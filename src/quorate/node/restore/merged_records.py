@@ -31,8 +31,7 @@ def merged_records(
     Paxos ballot wins.
     """
     iterators = [iter(stream) for stream in streams]
-    # `current` lists the streams to read next. Each other stream's next record waits in this heap, as (key, body,
-    # stream index).
+    # `current` lists the streams to read next. Each other's next record waits in this heap, as (key, body, stream).
     ahead: list[tuple[bytes, bytes, int]] = []
     current = list(range(len(iterators)))
     while True:

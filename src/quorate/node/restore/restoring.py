@@ -85,8 +85,8 @@ class Restoring(Component):
         if known_epoch > first_epoch(self._ports.clock.wall_ms(), 0) + EPOCHS_AHEAD_MAX:
             problem = "this node's clock is more than a year behind that of the cluster that was backed up: set it"
             reply(Failure("caller", problem))
-        elif not self._serves():
-            reply(self._refusal())
+        elif refusal := self._refusal():
+            reply(refusal)
         else:
             self._storage.epochs.pass_over(known_epoch, lambda: run(self._look(bucket), reply))
 
@@ -96,8 +96,8 @@ class Restoring(Component):
 
     async def _look(self, bucket: bytes) -> Admin | Failure:
         """Report whether this node's copy of `bucket`, or of all buckets, is empty. Tombstones count as content."""
-        if not self._serves():
-            return self._refusal()
+        if refusal := self._refusal():
+            return refusal
         if not await self._storage.tails.applied(bucket or ALL_BUCKETS):
             return Admin({"empty": False, **self._bucket_states()})
         try:
@@ -141,19 +141,17 @@ class Restoring(Component):
     def take(
         self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
     ) -> None:
-        if not self._serves():
-            reply(self._refusal())
-            return
-        if self._batches >= RESTORE_BATCHES_MAX:
-            reply(_BUSY)
-            return
-        self._batches += 1
-
         def done(result: Admin | Failure) -> None:
             self._batches -= 1
             reply(result)
 
-        run(self._take(records, source), done)
+        if refusal := self._refusal():
+            reply(refusal)
+        elif self._batches >= RESTORE_BATCHES_MAX:
+            reply(_BUSY)
+        else:
+            self._batches += 1
+            run(self._take(records, source), done)
 
     async def _take(self, records: Sequence[RestoredRecord], source: Source | None) -> Admin | Failure:
         if self._sends_blocks():
@@ -296,8 +294,7 @@ class Restoring(Component):
         return stored
 
     def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_Restored]) -> None:
-        """Store the pages (separately stored parts) of large collections, and keep them until the replicas have fetched
-        them.
+        """Store the pages of large collections, and keep them until the replicas have fetched them.
 
         In a backup, pages come before the record that refers to them. Raises `StorageError`, `msgspec.DecodeError`.
         """
@@ -311,7 +308,7 @@ class Restoring(Component):
                 pages.require(write.key, write.record)
 
     async def _counted(self, writes: list[_Restored]) -> Admin | Failure:
-        """Read the restored keys back, and count how many have each `node.restore.restored_keys.Outcome`."""
+        """Read the restored keys back, and count how many have each `merged_backups.Outcome`."""
         now_ms = self._ports.clock.wall_ms
         began_ms = now_ms()
         live = {write for write in writes if lives(write.record, began_ms)}
@@ -358,13 +355,9 @@ class Restoring(Component):
         write.is_missed = not all(member in members for member in placement.write_replicas)
         return write.is_on_enough(members)
 
-    def _serves(self) -> bool:
-        return not self._read_only_mode.reason and self._view.serves
-
-    def _refusal(self) -> Failure:
-        return Failure(
-            "unavailable", f"this node does not accept writes now: {self._read_only_mode.reason or 'it is starting'}"
-        )
+    def _refusal(self) -> Failure | None:
+        reason = self._read_only_mode.reason or ("" if self._view.serves else "it is starting")
+        return Failure("unavailable", f"this node does not accept writes now: {reason}") if reason else None
 
 
 def _readable(body: bytes) -> Record | None:
@@ -412,8 +405,7 @@ class _Restored:
         self.is_missed = False
         """True if some replica has not confirmed the batch that held this record."""
         self.is_new = False
-        """True if no replica held the key before. No newer write can then hide the record, so it need not be read
-        back."""
+        """True if no replica held the key before. No newer write can then hide the record, so it is not read back."""
 
     def _resolved(self, record: Record) -> Record:
         return resolve_last_write_wins(record) if self.bucket.last_write_wins else record

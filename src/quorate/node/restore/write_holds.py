@@ -26,8 +26,7 @@ WAIT_MS_MAX: Final = 20_000
 _HELD: Final = Failure("unavailable", "a backup is being restored; try again when it is loaded", [], 1_000)
 _BEHIND: Final = Failure("overloaded", "this node's disk is behind with its writes", [], 100)
 _DISK: Final = b":"
-"""The key in `WriteHolds.until_ms` for the hold caused by a slow disk. It is not a valid bucket name, so it cannot
-collide with one."""
+"""The key in `WriteHolds.until_ms` for the hold caused by a slow disk. No bucket can have this name."""
 
 Reply = Callable[[Any], None]
 Put = Callable[[PutRequest, Reply], None]
