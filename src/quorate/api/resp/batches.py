@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -94,14 +95,10 @@ class _Uses:
         return any(key in self._written and (use.writes or self._written[key]) for key in [*use.keys, None])
 
 
-class _Transaction:
-    """The positions in the batch of the commands that form the transaction, and the keys that they name."""
-
-    __slots__ = ("keys", "places")
-
-    def __init__(self) -> None:
-        self.keys: dict[Key, None] = {}
-        self.places: list[int] = []
+class _Transaction(NamedTuple):
+    keys: dict[Key, None]
+    places: list[int]
+    """The positions in the batch of the commands that form the transaction."""
 
 
 def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]) -> None:
@@ -156,8 +153,7 @@ def _plan(
 
 
 def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _Use] | None]:
-    """Return how each command uses keys, by its position. Returns None while a bucket is changing to
-    `conflicts=none`."""
+    """Return how each command uses keys, by its position, or None while a bucket is changing to `conflicts=none`."""
     table, properties = connection.server.commands.all, connection.store.bucket_properties
     uses: dict[int, _Use] = {}
     shared: dict[tuple[object, ...], _Use] = {}
@@ -234,7 +230,7 @@ def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set
 
 def _transaction_of(uses: dict[int, _Use], watching: bool) -> Divided[_Transaction | None]:
     """Select the commands of the transaction. Returns None if no transaction is needed."""
-    found, blocks = _Transaction(), False
+    found, blocks = _Transaction({}, []), False
     for count, (place, use) in enumerate(uses.items()):
         if _ends_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
             yield
@@ -269,26 +265,19 @@ def _runs_first(
     return first
 
 
+@dataclass
 class _Batch:
     """Runs the commands from position `first` on, some or all of which form a transaction."""
 
-    def __init__(
-        self,
-        commands: list[list[bytes]],
-        first: int,
-        transaction: _Transaction,
-        watched: Mapping[Key, Context],
-        header: bytes,
-    ) -> None:
-        self._commands = commands
-        self._first = first
-        self._transaction = transaction
-        self._watched = watched
-        self._header = header
-        """The array header of EXEC's reply. Empty if it has been sent already."""
-        self._bodies: dict[int, bytes] = {}
-        """The replies so far, by the position of their command."""
-        self._bodies_bytes = 0
+    _commands: list[list[bytes]]
+    _first: int
+    _transaction: _Transaction
+    _watched: Mapping[Key, Context]
+    _header: bytes
+    """The array header of EXEC's reply. Empty if it has been sent already."""
+    _bodies: dict[int, bytes] = field(default_factory=dict)
+    """The replies so far, by the position of their command."""
+    _bodies_bytes: int = 0
 
     def start(self, connection: RespConnection) -> None:
         connection.run_in_order(Command("exec", handler_of(self._run), 1, 1, "", WRITE), [EXEC])
@@ -306,8 +295,7 @@ class _Batch:
         return await slices.stepped(call, self._replying(call.connection, places))
 
     def _replying(self, connection: RespConnection, places: range) -> Divided[bytes]:
-        """Return the whole reply if all commands were in the transaction. Otherwise have the connection run the
-        others."""
+        """Return the whole reply if all commands were in the transaction, or else have the connection run the rest."""
         is_complete = len(self._bodies) == len(places)
         known: list[bytes] = []
         again: list[list[bytes]] = []

@@ -324,8 +324,7 @@ class BlockedClient:
         self.advance()
 
     def _join_some(self) -> None:
-        """Join the next few lines. Joining late misses no write, because a watch starts from the version that was
-        read."""
+        """Join the next few lines. Joining late misses no write, because a watch starts from the version read."""
         wanted = self if self._request.wanted is None else self._request.wanted
         for _ in range(min(len(self._joining), _LINES_PER_STEP)):
             key, seen = self._joining.popleft()

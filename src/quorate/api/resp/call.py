@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import cast
+from typing import Final, cast
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command, Handler
@@ -102,8 +102,7 @@ def announce_put(pending: PendingReply, request: PutRequest, result: PutResult |
 def repeat_if_unprepared(
     pending: PendingReply, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
 ) -> None:
-    """Handle the failure of a write that has no session. Retry it if its collection is being prepared, or replicas
-    are catching up."""
+    """Retry a failed write that has no session, if its collection is being prepared or replicas are catching up."""
     if failure.code is not Code.PREPARING and not failure.may_pass_within(REQUEST_TIMEOUT_DEFAULT_MS):
         reply(failure)
         return
@@ -132,6 +131,12 @@ def on_keys(
     return command
 
 
+on_key: Final = partial(on_keys, keys=(1, 1, 1))
+"""Defines a data command whose first argument is its only key."""
+without_keys: Final = partial(on_keys, keys=(0, 0, 0))
+"""Defines a command that names no key and only reads. Scripts can call it."""
+
+
 def with_optional_target(
     name: str,
     run: DataCommand,
@@ -152,32 +157,6 @@ def with_optional_target(
     command = on_key(name, run, arguments_min, ANY_NUMBER, summary, (*WRITE, "movablekeys"), group)
     command.find_keys, command.on_one_key = find_keys, False
     return command
-
-
-def without_keys(
-    name: str,
-    run: DataCommand,
-    arguments_min: int,
-    arguments_max: int,
-    summary: str,
-    flags: tuple[str, ...],
-    group: str,
-) -> Command:
-    """Define a command that names no key and only reads. Scripts can call it."""
-    return on_keys(name, run, arguments_min, arguments_max, summary, flags, group, (0, 0, 0))
-
-
-def on_key(
-    name: str,
-    run: DataCommand,
-    arguments_min: int,
-    arguments_max: int,
-    summary: str,
-    flags: tuple[str, ...],
-    group: str,
-) -> Command:
-    """Define a data command whose first argument is its only key."""
-    return on_keys(name, run, arguments_min, arguments_max, summary, flags, group, (1, 1, 1))
 
 
 async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes:

@@ -111,8 +111,7 @@ class Command:
         """True if the command may read keys that it does not name, so it must run alone on its connection."""
         self.on_one_key = last_key == 1 and not lists
         self.count_at = count_at
-        """The position of a `numkeys` argument, as in SINTERCARD, or 0. The keys follow it, and `first_key` may precede
-        it."""
+        """The position of a `numkeys` argument, as in SINTERCARD, or 0. Keys follow it. `first_key` may precede it."""
         self.find_keys: Callable[[list[bytes]], list[bytes]] | None = None
         """Extracts the keys if they have no fixed positions, as in XREAD."""
         self.target_database: Callable[[list[bytes]], int | None] | None = None
@@ -141,7 +140,7 @@ class Command:
             self.last_key,
             self.key_step,
             self.group,
-            self.lists and self.first_key > 0,
+            self.lists,
             self.count_at,
         )
         command.run = self.run

@@ -46,8 +46,7 @@ _ERROR_PREFIX: Final = 45  # "-"
 _ORDERED_KEYS_MAX: Final = 8_192
 """A command with more keys runs alone, because entering the lanes of all of them would stall the node."""
 _HALF_CLOSED_MS: Final = 500.0
-"""A client that has half-closed its connection may still read. After a reply this slow, assume that it has timed
-out."""
+"""A client that has half-closed its connection may still read. After a reply this slow, assume a timeout."""
 
 
 class Blocked(Protocol):
@@ -337,8 +336,7 @@ class RespConnection(Client):
         self._parser.value_bytes_max = value_bytes_max
 
     def set_unordered(self, unordered: bool) -> None:
-        """Turn the ordering of commands on the same key off or on. Unordered commands are not retried under
-        overload."""
+        """Turn the ordering of commands on the same key off or on. Unordered ones are not retried in overload."""
         store = self.server.store
         self.unordered = unordered
         self._former_names = self.server.first_release_names and not unordered  # Only current clients send UNORDERED.
@@ -791,8 +789,7 @@ class RespConnection(Client):
         return usage
 
     def read_clock(self) -> None:
-        """Refresh the cached time. To save system calls, plain commands share one reading per iteration of the event
-        loop."""
+        """Refresh the cached time. To save system calls, plain commands share one reading per loop iteration."""
         self._clock_ms = self.server.clock.monotonic_ms()
 
     def measure(self, usage: Usage, arguments: list[bytes], started_ms: float, body: bytes) -> None:
@@ -861,8 +858,7 @@ class RespConnection(Client):
             self._process()
 
     def _end_pause(self, commands_run: int) -> bool:
-        """Feed the parser with the input that was buffered during a pause, and return True. If there is none, resume
-        reading."""
+        """Feed the parser with the input buffered during a pause, and return True. If there is none, resume reading."""
         if self._read_ahead:
             self._parser.feed(bytes(self._read_ahead))
             self._read_ahead = bytearray()

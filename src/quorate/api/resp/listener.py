@@ -195,8 +195,7 @@ class RespListener:
             reply([])
 
     def admit(self, connection: Client) -> bool:
-        """Register a new connection, or return False. At the limit, the oldest one that has not authenticated is
-        evicted."""
+        """Register a new connection, or return False. At the limit, the oldest unauthenticated one is evicted."""
         if self._closed:
             return False
         if len(self.connections) >= self.connections_max:
@@ -257,8 +256,7 @@ class RespListener:
             self.scheduler.call_soon(self._flush)
 
     def has_stalled(self) -> bool:
-        """True from a stall of the event loop until the next punctual sweep. Commands may then be older than they
-        look."""
+        """True from a stall of the event loop until the next punctual sweep. Commands may be older than they look."""
         return self._sweep_was_late or self._sweep_is_late(self.clock.monotonic_ms())
 
     def _sweep_is_late(self, now_ms: float) -> bool:

@@ -6,7 +6,7 @@ change into messages for its own subscribers.
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
 from typing import Final
 
 from quorate.api.resp.listener import RespListener
@@ -28,45 +28,40 @@ def begin_notifications(server: RespListener) -> None:
     subscriptions = server.subscriptions
     if subscriptions.to_keyspace and not subscriptions.notifying and server.store.level() < LEVEL:
         subscriptions.notifying = True
-        steps.run(_Notifications(server).run(), lambda _: None)
+        steps.run(_follow_all(server))
 
 
-class _Notifications:
-    def __init__(self, server: RespListener) -> None:
-        self._server = server
-        self._followed: set[bytes] = set()
-        self._ended = False
+async def _follow_all(server: RespListener) -> None:
+    followed: set[bytes] = set()
+    has_ended = False
 
-    async def run(self) -> None:
-        server = self._server
-        while server.subscriptions.to_keyspace and server.store.level() < LEVEL:
-            for bucket in server.store.indexes.feeds():
-                if bucket not in self._followed:
-                    self._followed.add(bucket)
-                    steps.run(self._follow(bucket), partial(self._on_ended, bucket))
-            await Session(server.database).pause(POLL_MS)
-        self._ended, server.subscriptions.notifying = True, False
+    async def follow(bucket: bytes) -> None:
+        followed.add(bucket)
+        await _follow(server, bucket, lambda: has_ended)
+        followed.discard(bucket)
 
-    def _on_ended(self, bucket: bytes, _: None) -> None:
-        self._followed.discard(bucket)
+    while server.subscriptions.to_keyspace and server.store.level() < LEVEL:
+        for bucket in server.store.indexes.feeds():
+            if bucket not in followed:
+                steps.run(follow(bucket))
+        await Session(server.database).pause(POLL_MS)
+    has_ended, server.subscriptions.notifying = True, False
 
-    async def _follow(self, bucket: bytes) -> None:
-        """Publish the changes of one bucket. If the feed rejects the cursor, this returns, and `run` starts it
-        again."""
-        server, cursor, repeats = self._server, NOW, Repeats()
-        while not self._ended:
-            session = Session(server.database)
-            page = await session.outcome(
-                feeds.changes(session, server.store, bucket, cursor, LIST_PAGE_KEYS_MAX, False)
-            )
-            if isinstance(page, Failure):
-                if page.kind == "caller":
-                    return
-                await session.pause(POLL_MS)
-            elif not self._ended:
-                cursor = page.cursor
-                for change in page.changes:
-                    age_ms = session.now_ms() - (change.result.context.time >> LOGICAL_BITS)
-                    if (change.event == "expired" or age_ms < AGE_MAX_MS) and repeats.is_new(change.key, change.state):
-                        server.subscriptions.notify(bucket, change.key, change.event.encode(), b"KE")
-                await feeds.wait(session, server.store, bucket, page)
+
+async def _follow(server: RespListener, bucket: bytes, has_ended: Callable[[], bool]) -> None:
+    """Publish the changes of one bucket. If the feed rejects the cursor, this returns, and is started again."""
+    cursor, repeats = NOW, Repeats()
+    while not has_ended():
+        session = Session(server.database)
+        page = await session.outcome(feeds.changes(session, server.store, bucket, cursor, LIST_PAGE_KEYS_MAX, False))
+        if isinstance(page, Failure):
+            if page.kind == "caller":
+                return
+            await session.pause(POLL_MS)
+        elif not has_ended():
+            cursor = page.cursor
+            for change in page.changes:
+                age_ms = session.now_ms() - (change.result.context.time >> LOGICAL_BITS)
+                if (change.event == "expired" or age_ms < AGE_MAX_MS) and repeats.is_new(change.key, change.state):
+                    server.subscriptions.notify(bucket, change.key, change.event.encode(), b"KE")
+            await feeds.wait(session, server.store, bucket, page)

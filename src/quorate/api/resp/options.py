@@ -122,8 +122,7 @@ def clauses(arguments: list[bytes], start: int, known: dict[bytes, int]) -> list
 
 
 def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
-    """Return the keys that follow the `numkeys` argument at position `at`. Raises `CallerError` with Redis's
-    wording."""
+    """Return the keys that follow the `numkeys` argument at position `at`. Raises `CallerError` in Redis's words."""
     name = arguments[0].decode("latin-1").lower()
     if name.startswith(("zunion", "zinter", "zdiff")):
         wording, beyond = NOT_AN_INTEGER, f"at least 1 input key is needed for '{name}' command"

@@ -340,8 +340,7 @@ class RequestParser:
         return int(digits)
 
     def _next_inline(self) -> list[bytes] | None:
-        """Parse a command typed as a line of words. Returns an empty list for an empty line, and None if it is
-        incomplete."""
+        """Parse a command typed as a line of words. An empty line gives an empty list, an incomplete one None."""
         data, at = self._data, self._at
         stop = data.find(b"\n", at, at + INLINE_COMMAND_BYTES_MAX)
         if data[at] == _TLS_HANDSHAKE:

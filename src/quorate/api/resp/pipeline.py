@@ -197,8 +197,7 @@ class KeyOrder:
             self._ready.append(ticket)
 
     def _start_ready(self) -> None:
-        """Start the commands that are ready. This loops instead of recursing, since a command may finish as it
-        starts."""
+        """Start the commands that are ready. This loops instead of recursing, since one may finish as it starts."""
         self._starting = True
         try:
             while self._ready:
@@ -273,8 +272,7 @@ class PendingReply:
         self.fill(replies.failure(result) if isinstance(result, Failure) else replies.json(result.document))
 
     def unless_failed(self, then: Callable[[Result], None]) -> Callable[[Result | Failure], None]:
-        """Return a callback for the store that passes a result to `then`, and replies with the error if there is
-        one."""
+        """Return a callback for the store that passes a result to `then`, and replies with any error."""
 
         def on_result(result: Result | Failure) -> None:
             if isinstance(result, Failure):

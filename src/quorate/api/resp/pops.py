@@ -129,8 +129,7 @@ class Pop(Generic[R]):
 
 
 class _PlainPop(Generic[R]):
-    """A pop that does not block. It still serves a client that has half-closed its connection, unless the pop is
-    slow."""
+    """A pop that does not block. Unless it is slow, it still serves a client that has half-closed its connection."""
 
     def __init__(self, call: Call, keys: Sequence[Key], reply: Callable[[R | Failure | None], None]) -> None:
         self._call = call
@@ -178,9 +177,7 @@ async def _take_for_good(call: Call, take: Callable[[Call], Operation[T | None]]
     return taken
 
 
-async def _take_always_writable(
-    call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]
-) -> R | None:
+async def _take_always_writable(call: Call, keys: Sequence[Key], take: Taking[R]) -> R | None:
     """Pop from an always-writable bucket, and requeue the elements if the client has given up by then."""
     began_ms = call.database.clock.monotonic_ms()
     with _in_flight(call):

@@ -7,7 +7,7 @@ verbatim strings, because several clients mishandle them.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 from urllib.parse import quote_from_bytes
 
@@ -72,8 +72,7 @@ def time(unix_ms: int) -> bytes:
 
 
 def check_size(parts: Sequence[bytes | None]) -> None:
-    """Raise `CallerError` if a reply with these parts would be too large. A command can name one large value many
-    times."""
+    """Raise `CallerError` if a reply with these parts would be too large. A command can repeat one large value."""
     check_total(sum([len(part) for part in parts if part is not None]))
 
 
@@ -140,13 +139,9 @@ def encode(value: Any, resp3: bool) -> bytes:
         case list() | tuple():
             return array(encode(element, resp3) for element in value)
         case dict():
-            return _encode_map(value, resp3)
+            return pairs([encode(part, resp3) for pair in value.items() for part in pair], resp3)
         case _:
             raise AssertionError(f"no reply is made of {type(value).__name__}")
-
-
-def _encode_map(mapping: Mapping[Any, Any], resp3: bool) -> bytes:
-    return pairs([encode(part, resp3) for pair in mapping.items() for part in pair], resp3)
 
 
 def json(document: Any) -> bytes:
@@ -175,8 +170,7 @@ _WRONG_TYPE: Final = b"-WRONGTYPE Operation against a key holding the wrong kind
 
 
 def failure(result: Failure) -> bytes:
-    """Encode a failure. The code UNKNOWN means that the request may have been done, and all other codes that it was
-    not."""
+    """Encode a failure. UNKNOWN means that the request may have been done, and all other codes that it was not."""
     message = result.message
     if result.missing:
         message = f"{message} (no answer from {', '.join(result.missing)})"
@@ -194,8 +188,7 @@ def failure(result: Failure) -> bytes:
 
 
 def _with_taken(line: bytes, taken: tuple[bytes, ...]) -> bytes:
-    """Append the data that a pop may have removed to its error. It is never shortened, since it may be the only
-    copy."""
+    """Append the data that a pop may have removed to its error. It is never cut, since it may be the only copy."""
     if not taken:
         return line
     return b"%b; taken=%b\r\n" % (line[:-2], ",".join([quote_from_bytes(one, "") for one in taken]).encode())

@@ -89,16 +89,13 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "publish": _writing,
     "spublish": _writing,
     # Buckets.
-    "kv.buckets": Need.NOTHING,  # It lists only the buckets that the user may read.
+    **dict.fromkeys(("kv.buckets", "kv.sizes"), Need.NOTHING),  # They list only the buckets that the user may read.
     "kv.bucket": lambda arguments: arguments[1] if len(arguments) == 2 else Need.ACTION,
     "kv.defaults": lambda arguments: Need.NOTHING if len(arguments) == 1 else Need.ACTION,
-    "kv.sizes": Need.NOTHING,  # It lists only the buckets that the user may read.
-    **dict.fromkeys(("kv.drop", "kv.swap"), Need.ACTION),
+    **dict.fromkeys(("kv.drop", "kv.swap", "kv.feed"), Need.ACTION),
     "kv.index": lambda arguments: arguments[2] if arguments[1].upper() == b"LIST" else Need.ACTION,
-    **dict.fromkeys(("kv.query", "kv.changes"), lambda arguments: arguments[1]),
-    "kv.feed": Need.ACTION,
+    **dict.fromkeys(("kv.keys", "kv.snapshot", "kv.query", "kv.changes"), lambda arguments: arguments[1]),
     "kv.transact": _transacting,
-    **dict.fromkeys(("kv.keys", "kv.snapshot"), lambda arguments: arguments[1]),
     # Commands on all keys skip the buckets that the user has no right to.
     "scan": _scanning,
     "keys": lambda arguments: KeyPattern(arguments[1]).bucket or Need.NOTHING,

@@ -18,16 +18,10 @@ from quorate.base.errors import CallerError
 from quorate.data.rights import Need
 
 ARGUMENTS_SHOWN: Final = 8
-SHOWN_OF: Final = {"kv.user": 4}
-"""How many arguments the audit log shows of commands whose further arguments are secret."""
 
 
-def _audited(commands: dict[bytes, Command]) -> dict[bytes, Command]:
-    """Wrap the handlers of operators' actions, so that they write to the audit log."""
-    return {name: _logged(command) for name, command in commands.items()}
-
-
-def _logged(command: Command) -> Command:
+def _audited(command: Command) -> Command:
+    """Wrap the handler of an operator's action, so that it writes to the audit log."""
     need = NEEDS.get(command.name, Need.ADMIN)
     if command.first_key or need in (Need.NOTHING, Need.ADMIN) or "pubsub" in command.flags:
         return command
@@ -67,10 +61,10 @@ def _act(command: Command, connection: RespConnection, arguments: list[bytes]) -
 def _shown_of(command: Command, connection: RespConnection, arguments: list[bytes]) -> int:
     """Return how many arguments the audit log shows. It hides the value of an unknown setting in CONFIG SET, which may
     be a password."""
-    if command.name == "kv.user" and not b"".join(arguments[3:4]).startswith(b"{"):
-        return 3  # The next argument is not JSON, so it may be a password.
+    if command.name == "kv.user":  # A password follows the rights, which are JSON, or takes their place.
+        return 4 if b"".join(arguments[3:4]).startswith(b"{") else 3
     if command.name != "config":
-        return SHOWN_OF.get(command.name, ARGUMENTS_SHOWN)
+        return ARGUMENTS_SHOWN
     known = connection.server.settings()
     for at in range(2, min(len(arguments), ARGUMENTS_SHOWN), 2):
         if arguments[at].decode(errors="replace").lower() not in known:
@@ -78,7 +72,8 @@ def _shown_of(command: Command, connection: RespConnection, arguments: list[byte
     return ARGUMENTS_SHOWN
 
 
-_COMMANDS: Final = CommandTable(_audited(ALL_COMMANDS), COMMANDS_BEFORE_AUTHENTICATION, refusal)
+_AUDITED: Final = {name: _audited(command) for name, command in ALL_COMMANDS.items()}
+_COMMANDS: Final = CommandTable(_AUDITED, COMMANDS_BEFORE_AUTHENTICATION, refusal)
 
 
 class RespServer(RespListener):

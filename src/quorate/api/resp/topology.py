@@ -57,8 +57,7 @@ class Topology:
         self._lists: tuple[int, PreferenceLists] | None = None
 
     def view(self) -> View:
-        """Return the current view. It is rebuilt only when the ring, the default bucket or a member's reachability
-        changes."""
+        """Return the current view. It is rebuilt only when the ring, the default bucket or reachability changes."""
         store = self._store
         ring = read_ring(store.ring())
         ring = in_region(ring, region_of(ring, store.self_number()))

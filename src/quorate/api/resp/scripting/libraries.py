@@ -15,7 +15,8 @@ import hiredis
 import msgspec
 
 from quorate.api.resp import replies
-from quorate.api.resp.scripting.scripts import FLAGS, Scripts, digest_of
+from quorate.api.resp.scripting.sandbox import digest_of
+from quorate.api.resp.scripting.scripts import FLAGS, Scripts
 from quorate.base.databases import FUNCTIONS
 from quorate.base.errors import CallerError
 from quorate.base.limits import MIB, SCRIPTS_BYTES_MAX

@@ -157,7 +157,7 @@ class LuaSandbox:
             b"seconds_left": partial(LuaSandbox._seconds_left, weak),
             b"limit_memory": partial(LuaSandbox._allow, weak, state_bytes_max),
             b"make_room": partial(LuaSandbox._allow, weak, state_bytes_max + _ROOM_BYTES),
-            b"sha1": _sha1,
+            b"sha1": digest_of,
             b"bits": _bits,
         }
         self._compile, self._run = self._load("sandbox")(
@@ -340,7 +340,7 @@ def _no_attributes(found: object, name: object, is_setting: bool) -> str:
     raise AttributeError("scripts cannot look into objects of Python")
 
 
-def _sha1(text: bytes) -> bytes:
+def digest_of(text: bytes) -> bytes:
     return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
 
 

@@ -9,12 +9,11 @@ it through another. The others compile it only when a client runs it.
 
 from __future__ import annotations
 
-import hashlib
 import re
 from typing import Any, Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.scripting.sandbox import Commands, Invocation, LuaSandbox
+from quorate.api.resp.scripting.sandbox import Commands, Invocation, LuaSandbox, digest_of
 from quorate.api.resp.scripting.source import check_size
 from quorate.base import limits
 from quorate.base.errors import CallerError
@@ -173,10 +172,6 @@ class Scripts:
         self._bytes -= len(self._bodies.pop(digest, b""))
         self._functions.pop(digest, None)
         self.declined_ms.pop(digest, None)
-
-
-def digest_of(body: bytes) -> bytes:
-    return hashlib.sha1(body, usedforsecurity=False).hexdigest().encode()
 
 
 def _reply(sandbox: LuaSandbox, digest: bytes, invocation: Invocation, done: bool, reply: bytes, line: int) -> bytes:
