@@ -118,8 +118,7 @@ class _Build:
 
 
 async def _target(session: Session, key: Key) -> GetResult:
-    """Read the target key outside any transaction. This needs only the right to write, since the user never sees the
-    result."""
+    """Read the target key outside any transaction. The right to write is enough, since the user never sees it."""
     require(session.account, Need.WRITE, key[0])
     return await Session(session.database).get_before_write(key)
 
@@ -139,9 +138,8 @@ async def of_members(
     members = await slices.in_order(session, members)
     members.reverse()
     while members:
-        await build.do(
-            build.adding([Change(ASSIGN, kind + name, value) for name, value in members[-_MEMBERS_PER_STEP:]])
-        )
+        changes = [Change(ASSIGN, kind + name, value) for name, value in members[-_MEMBERS_PER_STEP:]]
+        await build.do(build.adding(changes))
         del members[-_MEMBERS_PER_STEP:]
     await build.complete()
     return build.adoption(None if read is None else read.context.clock)
@@ -186,8 +184,9 @@ class Copy:
         old = self._copied if self._kind == collection.elements[0].name else None
         new, self._copied = PagedMembers(self._pages, collection), None
         await self._read(builder, lambda: new.shown)
-        count = await (self._all(builder, new) if old is None else self._differences(builder, old, new))
-        await self._build.complete()
+        build = self._build
+        count = await (self._all(build, builder, new) if old is None else self._differences(build, builder, old, new))
+        await build.complete()
         self._copied, self._kind = new, collection.elements[0].name
         return count
 
@@ -218,9 +217,8 @@ class Copy:
 
         return await paged_reads.fetching(self._session.database.store, read)
 
-    async def _all(self, builder: Builder, new: PagedMembers) -> int:
-        build, step = self._build, min(_MEMBERS_PER_STEP, new.chunk_members())
-        assert build is not None
+    async def _all(self, build: _Build, builder: Builder, new: PagedMembers) -> int:
+        step = min(_MEMBERS_PER_STEP, new.chunk_members())
         build.clear()
         for begin in range(0, len(new), step):
             elements = await self._read(builder, partial(new.slice, begin, begin + step))
@@ -233,9 +231,8 @@ class Copy:
             await build.do(build.ordering(await self._read(builder, partial(by_score, begin))))
         return len(new)
 
-    async def _differences(self, builder: Builder, old: PagedMembers, new: PagedMembers) -> int:
-        build, count, after = self._build, 0, b""
-        assert build is not None
+    async def _differences(self, build: _Build, builder: Builder, old: PagedMembers, new: PagedMembers) -> int:
+        count, after = 0, b""
 
         def read() -> list[tuple[Row | None, Row | None]]:
             pairs = tree.differences(self._pages, old.shown.root, new.shown.root, after)

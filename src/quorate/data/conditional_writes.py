@@ -34,7 +34,9 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
     """Apply all writes in order if all conditions hold. Returns the indexes of the conditions that failed."""
     # Sort the keys, because the runner batches transactions whose lists of keys are equal.
     keys = sorted({*[one.key for one in conditions], *[(one.bucket, one.key) for one in writes]})
-    _check(session, keys)
+    if len(keys) > ISOLATED_KEYS_MAX:
+        raise CallerError(f"a transaction uses at most {ISOLATED_KEYS_MAX} keys; this one has {len(keys)}")
+    require_no_conflicts(session.store, keys, "transactions need")
     for write in writes:
         session.database.check_value(write.value)
     puts = [
@@ -62,12 +64,6 @@ async def snapshot(session: Session, keys: Sequence[Key]) -> list[GetResult]:
     return await atomically(session, keys, body)
 
 
-def _check(session: Session, keys: Sequence[Key]) -> None:
-    if len(keys) > ISOLATED_KEYS_MAX:
-        raise CallerError(f"a transaction uses at most {ISOLATED_KEYS_MAX} keys; this one has {len(keys)}")
-    require_no_conflicts(session.store, keys, "transactions need")
-
-
 async def _holds(inside: Session, condition: Condition) -> bool:
     found = await inside.get(condition.key)
     if condition.kind != IF_UNCHANGED:
@@ -79,7 +75,6 @@ async def _holds(inside: Session, condition: Condition) -> bool:
 
 
 def _stored(inside: Session, key: Key) -> GetResult:
-    """Return the key as it was read before the batch. The batch's own writes have no valid context until they
-    commit."""
+    """Return the key as it was read before the batch, whose own writes have no valid context until they commit."""
     assert inside.workspace is not None, "a transaction has a workspace"
     return inside.workspace.reads[key]

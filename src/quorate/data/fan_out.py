@@ -63,13 +63,10 @@ class _FanOut:
                 self._scheduler.call_soon(partial(self._start_some, done))
                 return
             self._started += 1
-            steps.run(self._run(self._started - 1), partial(self._on_ended, done))
+            steps.run(self._run(self._started - 1), lambda _: self.start(done))
         self._starting = False
         if not self._in_flight():
             done(None)
-
-    def _on_ended(self, done: Callable[[None], None], _: None) -> None:
-        self.start(done)
 
     def _in_flight(self) -> int:
         return self._started - self.succeeded - len(self.errors)

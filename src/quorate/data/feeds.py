@@ -14,7 +14,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data.fan_out import for_each
-from quorate.data.indexes import read_listed, value_to_send
+from quorate.data.indexes import FIRST_READS, read_listed, value_to_send
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.dynamo.quorum.requests import GetResult
@@ -33,8 +33,6 @@ from quorate.node.indexes.feed_protocol import (
 from quorate.node.store import Store
 
 REPLACED: Final = f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN}"
-_FIRST_READS: Final = 8
-"""The number of keys that are read together before their sizes are known."""
 
 Event = Literal["set", "del", "expired"]
 
@@ -115,8 +113,7 @@ def _identity(node: Store, bucket: bytes) -> tuple[int, int]:
 
 
 def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]:
-    """The first keys to read, each with True if it has expired. The lists are interleaved, so that all of them
-    advance."""
+    """The first keys to read, each with True if it has expired. The lists are interleaved, so that all advance."""
     ranked = [(rank, entry) for listed in lists.values() for rank, entry in enumerate(listed.entries)]
     expired: dict[bytes, bool] = {}
     for _, entry in sorted(ranked, key=lambda pair: (pair[0], pair[1].time_ms)):
@@ -129,7 +126,7 @@ async def _read(
 ) -> tuple[list[KeyChange], int]:
     """Read the keys in order, and stop when their values fill a page. Also returns how many keys it has passed."""
     found: list[KeyChange] = []
-    size_bytes, largest_bytes, count, passed = 0, 1, _FIRST_READS, 0
+    size_bytes, largest_bytes, count, passed = 0, 1, FIRST_READS, 0
     while batch := keys[passed : passed + count]:
         results = await for_each(session, batch, lambda entry: read_listed(session, (bucket, entry[0]), incomplete))
         for (key, expired), result in zip(batch, results, strict=True):

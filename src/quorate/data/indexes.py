@@ -33,7 +33,7 @@ OTHER_QUERY: Final = (
     "the cursor is not from this query, or the bucket or its index was replaced. Start again without a cursor"
 )
 _TAG_BYTES: Final = 8
-_FIRST_READS: Final = 8
+FIRST_READS: Final = 8
 """The number of keys that are read together before their sizes are known."""
 
 
@@ -186,7 +186,7 @@ class Walk:
         assert self.rest is not None, "the walk has not ended"
         if not self._listed.entries:
             await self._list(self.rest, min(max(count + 1, 2 * self._request.limit), LIST_PAGE_KEYS_MAX))
-        together = max(1, RANGE_BYTES_MAX // self._largest_bytes) if self._largest_bytes else _FIRST_READS
+        together = max(1, RANGE_BYTES_MAX // self._largest_bytes) if self._largest_bytes else FIRST_READS
         together = min(together, LISTED_READS_MAX, max(count, self._misses))
         batch, unread = self._listed.entries[:together], self._listed.entries[together:]
         keys = list(dict.fromkeys([key for _, key in batch if key not in self._found]))

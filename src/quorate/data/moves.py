@@ -22,7 +22,7 @@ from quorate.base import steps
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.keys import Key, require_lasting_kind, require_writable
-from quorate.data.session import Failed, Operation, Session
+from quorate.data.session import Failed, Operation, Session, checked
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.node.crdt import seen
@@ -128,9 +128,7 @@ async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
 
 def begin(session: Session, source: Key, target: Key) -> None:
     """Prepare a move. Raises `Failed` if a region that needs the copy is unreachable."""
-    copy = session.store.begin_move(source, target)
-    if isinstance(copy, Failure):
-        raise Failed(copy)
+    copy = checked(session.store.begin_move(source, target))
     session.moved = None if copy is None else (target, copy)
 
 
@@ -201,9 +199,8 @@ async def remove_large(
 def _by_version(read: GetResult | Elements) -> tuple[Change, ...]:
     if isinstance(read, GetResult):
         return (Change(REMOVE_SEEN, COUNTER, seen.of_string(read.context, read.siblings)),)
-    return tuple(
-        [Change(REMOVE_SEEN, name, seen.of_elements(elements)) for name, elements in groupby(read, attrgetter("name"))]
-    )
+    by_name = groupby(read, attrgetter("name"))
+    return tuple([Change(REMOVE_SEEN, name, seen.of_elements(elements)) for name, elements in by_name])
 
 
 def _by_value(read: GetResult | Elements) -> tuple[Change, ...]:

@@ -18,7 +18,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
-from quorate.data.session import Failed, Session
+from quorate.data.session import Failed, Session, checked
 from quorate.data.typed.typed_values import as_sibling
 from quorate.dynamo.quorum.requests import Collection, GetResult, PutResult
 from quorate.node.pages.layout import paged_in, roots_of
@@ -54,13 +54,10 @@ async def fetching(store: KeyStore, reader: Callable[[], T]) -> T:
 
 
 async def fetch_missing(store: KeyStore, error: StorageError) -> None:
-    """Fetch the pages that `error` reports as missing, so that the read can be retried. Raises `Failed` for other
-    errors."""
+    """Fetch the pages that `error` reports as missing, before the read is retried. Other errors raise `Failed`."""
     if not isinstance(error, PagesMissing):
         raise Failed(Failure("unavailable", f"this node's disk failed: {error}"))
-    failure = await steps.Wait[Failure | None](partial(store.fetch_pages, error))
-    if failure is not None:
-        raise Failed(failure)
+    checked(await steps.Wait[Failure | None](partial(store.fetch_pages, error)))
 
 
 def members_in(session: Session, key: Key, found: GetResult) -> Members:
@@ -83,8 +80,7 @@ async def in_parts(
     read: Callable[[int, int], Sequence[T]],
     size_of: Callable[[Sequence[T]], int],
 ) -> list[T]:
-    """Call `read(begin, end)` on each `step` members of `span`, and join the results. Other requests run between the
-    calls."""
+    """Call `read(begin, end)` on each `step` members of `span`, and join the results. Other requests run in between."""
     found: list[T] = []
     size_bytes = 0
     for begin in span[::step]:

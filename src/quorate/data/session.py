@@ -209,7 +209,7 @@ class Session:
             if type(answer) is GetResult and answer.collection is not None and answer.collection.fields_expired_ms:
                 await self._drop_expired_fields(key, by_name)
                 answer = await steps.Wait(partial(self.store.get, request))
-        return _checked(answer)
+        return checked(answer)
 
     async def _drop_expired_fields(self, key: Key, only_some: bool) -> None:
         """Remove a hash's expired fields, so that a slower clock cannot bring them back, and counting need not skip
@@ -254,7 +254,7 @@ class Session:
                 # The command chose this form of write before the bucket changed, so the client is not at fault.
                 answer = HAS_REGISTERS
         self.hold(-size)
-        result = _checked(answer)
+        result = checked(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)
         if self.announces and self.database.store.notifications.interest:
             await self._note_put(request, result)
@@ -262,7 +262,9 @@ class Session:
             self.note((request.bucket, request.key), events.UNNAMED)
         # A put with a condition commits a transaction, which must not wait while it holds its locks.
         if request.changes and not request.condition and self._feeds_waiters(request):
-            await self._on_push((request.bucket, request.key))
+            self.pushed[request.bucket, request.key] = None
+            if self.workspace is None:
+                await self.await_waiters()
         return result
 
     def _with_options(self, request: PutRequest) -> PutRequest:
@@ -274,11 +276,6 @@ class Session:
         if self.lock_token:
             request = replace(request, lock_token=self.lock_token)
         return request
-
-    async def _on_push(self, key: Key) -> None:
-        self.pushed[key] = None
-        if self.workspace is None:
-            await self.await_waiters()
 
     def _feeds_waiters(self, request: PutRequest) -> bool:
         is_awaited = self.database.store.transactions().is_awaited((request.bucket, request.key))
@@ -335,7 +332,7 @@ class Session:
         """Send `request` to the store with this command's time limit, and return the result."""
         request = replace(request, timeout_ms=self.left_ms())
         answer: T | Failure = await steps.Wait(partial(ask, request))
-        return _checked(await self._when_ready(ask, request, answer) if type(answer) is Failure else answer)
+        return checked(await self._when_ready(ask, request, answer) if type(answer) is Failure else answer)
 
     async def _when_ready(
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
@@ -408,7 +405,8 @@ def _size_of_request(request: PutRequest) -> int:
     return size
 
 
-def _checked(result: T | Failure) -> T:
+def checked(result: T | Failure) -> T:
+    """Return the store's result, or raise `Failed`."""
     if type(result) is Failure:  # This is faster than `isinstance` when the result is not a failure.
         raise Failed(result)
     return result  # type: ignore[return-value]

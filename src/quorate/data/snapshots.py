@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar, cast
+from typing import cast
 
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.limits import RANGE_BYTES_MAX
 from quorate.data import paged_reads
 from quorate.data.keys import Key
-from quorate.data.session import Failed, Session
+from quorate.data.session import Session, checked
 from quorate.data.typed import typed_parts
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
@@ -21,15 +21,13 @@ from quorate.node.pages.page_set import PageSet
 from quorate.node.store import KeyStore
 from quorate.node.transactions.snapshots import Entry, Place, Snapshot
 
-T = TypeVar("T")
-
 Row = tuple[bytes, list[Sibling]]
 """A key and its values. The list is empty for a collection that must be read in parts."""
 
 
 async def rows(session: Session, snapshot: Snapshot, bucket: bytes, start: Place) -> tuple[list[Row], Place | None]:
     """Return the next rows, possibly none, and the position at which to continue, or None at the end."""
-    entries, reached = _checked(await snapshot.entries(start))
+    entries, reached = checked(await snapshot.entries(start))
     found: list[Row] = []
     size_bytes = 0
     for entry in entries:
@@ -43,7 +41,7 @@ async def rows(session: Session, snapshot: Snapshot, bucket: bytes, start: Place
 
 
 async def part(session: Session, snapshot: Snapshot, key: Key, cursor: bytes) -> typed_parts.Part | None:
-    entry = _checked(await snapshot.entry(key[1]))
+    entry = checked(await snapshot.entry(key[1]))
     session = _reading(session, snapshot, entry)
 
     def ahead(members: Members) -> Elements:
@@ -85,9 +83,3 @@ def _reading(session: Session, snapshot: Snapshot, entry: Entry) -> Session:
     session = session.fork()
     session.store = cast(KeyStore, _OneKey(snapshot, entry))
     return session
-
-
-def _checked(result: T | Failure) -> T:
-    if isinstance(result, Failure):
-        raise Failed(result)
-    return result

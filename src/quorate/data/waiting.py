@@ -46,8 +46,7 @@ class Timer:
 
 class Waiter(Protocol):
     since_ms: int
-    """The Unix time at which the client began to wait. Zero for a client that only reads, and so competes with no
-    other."""
+    """The Unix time at which the client began to wait. Zero for one that only reads, and competes with no other."""
 
     def serve(self, line: Line) -> None:
         """Try to pop from `line.key`, and then call one of the line's `on_…` methods."""
@@ -62,8 +61,7 @@ class Lines:
         self.open: dict[tuple[Key, Hashable], Line] = {}
 
     def join(self, waiter: Waiter, key: Key, wanted: Hashable, seen: Context) -> Line:
-        """Add `waiter` to the line of those that want the same from `key`. `seen` is a version that had nothing for
-        it."""
+        """Add `waiter` to the line of those that want the same from `key`. The version `seen` had nothing for it."""
         line = self.open.get((key, wanted))
         if line is None:
             line = self.open[key, wanted] = Line(self, key, wanted, seen)
@@ -72,8 +70,7 @@ class Lines:
 
 
 class Line:
-    """The clients that wait for the same thing from one key. A line closes when it is empty and no attempt is
-    running."""
+    """The clients that wait for the same thing from one key. A line closes when it is empty and no attempt runs."""
 
     def __init__(self, lines: Lines, key: Key, wanted: Hashable, seen: Context) -> None:
         self.key = key

@@ -21,6 +21,7 @@ from quorate.api.dynamodb.shapes import (
     list_of,
     map_of,
     named,
+    required,
     shown,
     structure,
     unquoted_violation,
@@ -187,12 +188,7 @@ async def batch_write_item(call: Call, request: Document) -> Document:
         else:
             meter.labels[write.table.name] = label
             meter.write(write.table, result)
-    metrics = collection_metrics(request, checked)
-    return {
-        "UnprocessedItems": unprocessed,
-        **meter.of_all(),
-        **({"ItemCollectionMetrics": metrics} if metrics else {}),
-    }
+    return {"UnprocessedItems": unprocessed, **meter.of_all(), **collection_metrics(request, checked)}
 
 
 async def _checked_entry(call: Call, name: str, entry: Document) -> writes.Write:
@@ -209,8 +205,8 @@ async def _checked_entry(call: Call, name: str, entry: Document) -> writes.Write
 
 _GETS: Final = structure("Keys", Keys=list_of(ATTRIBUTES), ConsistentRead=FLAG, **PROJECTION)
 _WRITE: Final = structure(
-    PutRequest=named("PutRequest", structure("Item", Item=ATTRIBUTES)),
-    DeleteRequest=named("DeleteRequest", structure("Key", Key=ATTRIBUTES)),
+    PutRequest=named("PutRequest", required(Item=ATTRIBUTES)),
+    DeleteRequest=named("DeleteRequest", required(Key=ATTRIBUTES)),
 )
 _WRITES: Final = map_of(list_of(named("WriteRequest", _WRITE)))
 OPERATIONS: Final = {

@@ -20,8 +20,7 @@ _WRITE_UNIT_BYTES: Final = KIB
 
 
 class Meter:
-    """Adds up the capacity units of one request. Transactions pass `kind` ("Read" or "Write"), and cost twice as
-    much."""
+    """Adds up the capacity units of one request. Transactions pass `kind` ("Read" or "Write"), and cost double."""
 
     def __init__(self, request: Document, kind: str = "") -> None:
         self._detail = request.get("ReturnConsumedCapacity", "NONE")
@@ -101,8 +100,8 @@ def _write_units(item: Item | None) -> int:
     return -(-item_size(item) // _WRITE_UNIT_BYTES)
 
 
-def collection_metrics(request: Document, writes: Iterable[Write]) -> dict[str, list[Document]]:
-    """The `ItemCollectionMetrics` of each table with a local index. Quorate does not limit the size of an item
+def collection_metrics(request: Document, writes: Iterable[Write]) -> Document:
+    """The `ItemCollectionMetrics` member, for each table with a local index. Quorate does not limit the size of an item
     collection, so it always reports the lowest estimate."""
     found: dict[str, list[Document]] = {}
     for write in writes if request.get("ReturnItemCollectionMetrics") == "SIZE" else ():
@@ -111,4 +110,4 @@ def collection_metrics(request: Document, writes: Iterable[Write]) -> dict[str, 
             metrics = {"ItemCollectionKey": {name: write.item[name]}, "SizeEstimateRangeGB": [0.0, 1.0]}
             if metrics not in of_table:
                 of_table.append(metrics)
-    return found
+    return {"ItemCollectionMetrics": found} if found else {}

@@ -20,8 +20,8 @@ from quorate.base.steps import Divided
 from quorate.data.session import Session
 from quorate.data.tables import limits
 from quorate.data.tables.errors import TableError, invalid
-from quorate.data.tables.json_size import measured
 from quorate.data.tables.limits import REQUEST_BYTES_MAX
+from quorate.data.tables.storage import measured
 from quorate.data.tables.values import ITEM_TOO_LARGE, TOO_DEEP, checked_in_steps
 
 _NAMED_FIRST: Final = ("CreateTable", "UpdateTable", "DeleteTable", "DescribeTable")
@@ -34,8 +34,7 @@ _PART_BYTES: Final = 256 * KIB
 _FEW_VALUES: Final = 4_096
 """A request with at most this many values is decoded and validated in a single step."""
 _MAPS_OF_VALUES: Final = ("Item", "Key", "Keys", "ExclusiveStartKey", "ExpressionAttributeValues")
-"""The parameters that map names to attribute values. Any other parameter of the shape `ATTRIBUTES` is a single
-value."""
+"""The parameters that map names to attribute values. Any other parameter of the shape `ATTRIBUTES` is one value."""
 _NOT_UNICODE: Final = (
     "A string is not valid UTF-8. It may contain half of a surrogate pair, as after cutting an emoji in two. "
     "Cut strings between characters, or send the value as binary (B)"
@@ -141,8 +140,7 @@ def _check_map(values: Document, name: str) -> Divided[None]:
 
 
 def decompressed(encoding: str, body: bytes) -> bytes:
-    """Decompress `body` as its `Content-Encoding` header says, up to the size limit of a request. Raises
-    `TableError`."""
+    """Decompress `body` by its `Content-Encoding`, up to the size limit of a request. Raises `TableError`."""
     window, plain = _WINDOWS.get(encoding.lower()), b""
     if window is None:
         raise _refusal(f"the encoding {encoding[:32]} is not supported; use gzip or deflate")

@@ -59,15 +59,8 @@ def new_table(request: Document, table_id: str, now_ms: int) -> Table:
     kinds = _definitions(request["AttributeDefinitions"])
     if len(request["KeySchema"]) > len(kinds):
         raise invalid("Invalid KeySchema: Some index key attribute have no definition")
-    protected = request.get("DeletionProtectionEnabled", False)
-    table = Table(
-        request["TableName"],
-        table_id,
-        now_ms,
-        _schema(request["KeySchema"], kinds),
-        protected=protected,
-        settings=settings,
-    )
+    schema, protected = _schema(request["KeySchema"], kinds), request.get("DeletionProtectionEnabled", False)
+    table = Table(request["TableName"], table_id, now_ms, schema, protected=protected, settings=settings)
     for parameter in ("LocalSecondaryIndexes", "GlobalSecondaryIndexes"):
         if request.get(parameter) == []:
             raise invalid_parameter(f"List of {parameter} is empty")
@@ -96,10 +89,8 @@ def changed_table(table: Table, request: Document, now_ms: int) -> Table:
     settings, updates = _settings(table.settings, request), request.get("GlobalSecondaryIndexUpdates", [])
     if settings["BillingMode"] != ON_DEMAND and THROUGHPUT not in settings:
         raise invalid_parameter(f"{THROUGHPUT} must be specified when BillingMode is PROVISIONED")
-    if (
-        request.keys() - {"BillingMode", "AttributeDefinitions"} == {"TableName", THROUGHPUT}
-        and settings == table.settings
-    ):
+    sets_only_throughput = request.keys() - {"BillingMode", "AttributeDefinitions"} == {"TableName", THROUGHPUT}
+    if sets_only_throughput and settings == table.settings:
         raise invalid(_unchanged("table", request[THROUGHPUT]))
     _check_warm_throughput("table", request, settings, table.settings)
     if settings["BillingMode"] != table.settings["BillingMode"]:
@@ -115,9 +106,8 @@ def changed_table(table: Table, request: Document, now_ms: int) -> Table:
     for index in table.indexes:
         _check_index_throughput(table, index)
     if "StreamSpecification" in request:
-        table = replace(
-            _with_stream(table, request["StreamSpecification"], now_ms), settles_ms=now_ms + limits.SETTLING_MS
-        )
+        table = _with_stream(table, request["StreamSpecification"], now_ms)
+        table = replace(table, settles_ms=now_ms + limits.SETTLING_MS)
     return table
 
 
@@ -313,30 +303,28 @@ def _check_index_updates(updates: Sequence[Document]) -> None:
 
 
 def _with_index_update(table: Table, update: Document, kinds: Mapping[str, str], now_ms: int) -> Table:
-    for verb, given in update.items():
-        name = given["IndexName"]
-        index = table.index(name)
-        if verb == "Create":
-            if index is not None:
-                raise invalid("Attempting to create an index which already exists")
-            known = attribute_types(table)
-            for key in [element["AttributeName"] for element in given["KeySchema"]]:
-                if key in known and kinds.get(key, known[key]) != known[key]:
-                    raise invalid_parameter(f"Attributes cannot be redefined. The type of {key} is {known[key]}")
-            *others, added = _with_index(table, given, kinds, local=False).indexes
-            added = replace(added, settings={**added.settings, CREATING_UNTIL: now_ms + limits.SETTLING_MS})
-            table = replace(table, indexes=(*others, added))
-            continue
-        if index is None or index.local:
-            raise not_found(f"Index {name} for table {table.name}")
-        changed = replace(index, settings=_settings(index.settings, given))
-        _check_index_throughput(table, changed)
-        _check_warm_throughput(f"index {name}", given, changed.settings, index.settings)
-        if verb == "Update" and changed == index and THROUGHPUT in given:
-            raise invalid(_unchanged(f"index {name}", given[THROUGHPUT]))
-        indexes = [changed if one is index else one for one in table.indexes if verb == "Update" or one is not index]
-        table = replace(table, indexes=tuple(indexes))
-    return table
+    ((verb, given),) = update.items()
+    name = given["IndexName"]
+    index = table.index(name)
+    if verb == "Create":
+        if index is not None:
+            raise invalid("Attempting to create an index which already exists")
+        known = attribute_types(table)
+        for key in [element["AttributeName"] for element in given["KeySchema"]]:
+            if key in known and kinds.get(key, known[key]) != known[key]:
+                raise invalid_parameter(f"Attributes cannot be redefined. The type of {key} is {known[key]}")
+        *others, added = _with_index(table, given, kinds, local=False).indexes
+        added = replace(added, settings={**added.settings, CREATING_UNTIL: now_ms + limits.SETTLING_MS})
+        return replace(table, indexes=(*others, added))
+    if index is None or index.local:
+        raise not_found(f"Index {name} for table {table.name}")
+    changed = replace(index, settings=_settings(index.settings, given))
+    _check_index_throughput(table, changed)
+    _check_warm_throughput(f"index {name}", given, changed.settings, index.settings)
+    if verb == "Update" and changed == index and THROUGHPUT in given:
+        raise invalid(_unchanged(f"index {name}", given[THROUGHPUT]))
+    indexes = [changed if one is index else one for one in table.indexes if verb == "Update" or one is not index]
+    return replace(table, indexes=tuple(indexes))
 
 
 def _with_stream(table: Table, given: Document, now_ms: int) -> Table:
@@ -355,6 +343,5 @@ def _with_stream(table: Table, given: Document, now_ms: int) -> Table:
         raise TableError("LimitExceededException", f"A table has at most {limits.STREAMS_MAX} streams in 24 hours")
     units = table.settings.get(THROUGHPUT, {}).get("WriteCapacityUnits", 1)
     created_ms = max([now_ms, *[stream.created_ms + 1 for stream in table.streams]])
-    return replace(
-        table, streams=(*kept, Stream(created_ms, view, min(-(-units // _UNITS_PER_SHARD), limits.SHARDS_MAX)))
-    )
+    shards = min(-(-units // _UNITS_PER_SHARD), limits.SHARDS_MAX)
+    return replace(table, streams=(*kept, Stream(created_ms, view, shards)))

@@ -27,7 +27,6 @@ from quorate.api.dynamodb.service import Reply, error_reply
 from quorate.api.dynamodb.signature import Signature, signature_in, verify
 from quorate.api.http import call as http
 from quorate.api.http.bodies import read_body, send_in_pieces
-from quorate.api.http.call import NO_ROOM, NO_ROOM_RETRY_MS
 from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.problems import Problem
 from quorate.api.logins import Login, Logins
@@ -55,7 +54,7 @@ _READS: Final = ("GetItem", "GetItems", "Query", "Scan", "GetRecords")
 _UNSIGNED: Final = Signature("", "", "us-east-1", "", "")
 _THROTTLED: Final = error_reply(TableError("ThrottlingException", http.NO_ROOM))
 log = logging.getLogger("quorate.dynamodb")
-_NO_ROOM: Final = Failure("overloaded", NO_ROOM, [], NO_ROOM_RETRY_MS)
+_NO_ROOM: Final = Failure("overloaded", http.NO_ROOM, [], http.NO_ROOM_RETRY_MS)
 _TOO_MUCH: Final = Failure("overloaded", "the request's items take too much memory; send fewer in each request")
 
 
@@ -131,8 +130,7 @@ class Endpoint:
         return web.Response(status=status, body=body, headers=_fields(request_id, body))
 
     async def _reply_to(self, call: http.Call, caller: _Caller) -> tuple[int, bytes]:
-        """The status and body of the reply. Returning frees the request and the decoded reply before the client
-        reads."""
+        """The status and body of the reply. Returning frees the request and decoded reply before the client reads."""
         connection, headers = call.connection, call.request.headers
         body = await read_body(call, REQUEST_BYTES_MAX, may_be_compressed=True)
         caller = caller._replace(login=call.login)

@@ -150,7 +150,7 @@ def _reply(request: Document, write: Write, written: Written) -> Document:
     reply = meter.of_one()
     if attributes := _returned(wanted, write, written):
         reply["Attributes"] = attributes
-    for (metrics,) in collection_metrics(request, [write]).values():
+    for (metrics,) in collection_metrics(request, [write]).get("ItemCollectionMetrics", {}).values():
         reply["ItemCollectionMetrics"] = metrics
     return reply
 

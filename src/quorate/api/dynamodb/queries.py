@@ -38,8 +38,7 @@ async def query(call: Call, request: Document) -> Document:
         raise invalid("Either the KeyConditions or KeyConditionExpression parameter must be specified in the request.")
     clauses, start = clauses_of(request, "FilterExpression", "KeyConditionExpression"), _start_of(request)
     assert clauses.keys is not None, "one of the two parameters is there"
-    if problem := _bad_select(request, clauses):
-        raise violations(problem)
+    _check_select(request, clauses)
     table, index = await target_of(call, request, clauses, start)
     schema, reverse = (index or table).schema, not request.get("ScanIndexForward", True)
     places = range_of(table, index, clauses.keys)
@@ -111,8 +110,7 @@ async def scan(call: Call, request: Document) -> Document:
     _check_lowest(request, "Segment", 0)
     clauses, start = clauses_of(request, "FilterExpression"), _start_of(request)
     segment, total = _segment_of(request)
-    if problem := _bad_select(request, clauses):
-        raise violations(problem)
+    _check_select(request, clauses)
     table, index = await target_of(call, request, clauses, start)
     try:
         page = await scan_page(call, table, index, start, limit_of(request), (segment, total))
@@ -163,19 +161,16 @@ async def target_of(call: Call, request: Document, clauses: Clauses, start: Item
     return table, index
 
 
-def _bad_select(request: Document, clauses: Clauses) -> str:
-    """The error message for an invalid `Select`, or "" if it is valid."""
+def _check_select(request: Document, clauses: Clauses) -> None:
     select = request.get("Select")
     if select == "SPECIFIC_ATTRIBUTES" and not clauses.projection:
-        return "Must specify the AttributesToGet or ProjectionExpression when choosing to get SPECIFIC_ATTRIBUTES"
+        raise violations(f"Must specify the AttributesToGet or ProjectionExpression when choosing to get {select}")
     if clauses.projection and select not in (None, "SPECIFIC_ATTRIBUTES"):
         parameter = "AttributesToGet" if "AttributesToGet" in request else "ProjectionExpression"
-        return (
-            f"Cannot specify the {parameter} when choosing to get {'only the Count' if select == 'COUNT' else select}"
-        )
+        chosen = "only the Count" if select == "COUNT" else select
+        raise violations(f"Cannot specify the {parameter} when choosing to get {chosen}")
     if select == "ALL_PROJECTED_ATTRIBUTES" and "IndexName" not in request:
-        return "ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName"
-    return ""
+        raise violations("ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName")
 
 
 def _check_global(request: Document, clauses: Clauses, table: Table, index: Index) -> None:

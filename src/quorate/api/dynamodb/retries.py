@@ -50,8 +50,7 @@ class _Entry:
     def __init__(self, number: int) -> None:
         self.number = number
         self.reply: Reply | None = None
-        """The reply for later attempts. If it is None after the attempt has ended, no attempt so far has written
-        anything."""
+        """The reply for later attempts. If it is None after the attempt has ended, no attempt so far has written."""
         self.size = _ENTRY_BYTES
         self.waiting: list[Callable[[Reply], None]] = []
 

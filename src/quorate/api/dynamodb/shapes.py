@@ -35,8 +35,7 @@ class Shape(msgspec.Struct, frozen=True):
     choices: tuple[str, ...] = ()
     is_name: bool = False
     name_check: Literal["all", "first", "utf-16"] = "all"
-    """How an invalid name is reported: with every rule that it breaks, with only the first, or with its length in
-    UTF-16."""
+    """How an invalid name is reported: with every rule that it breaks, only the first, or its length in UTF-16."""
     may_be_arn: bool = False
     members: Mapping[str, Shape] | None = None
     """The shape of each member, if this is a structure."""
@@ -58,6 +57,11 @@ class _Errors(list[str]):
 
 def structure(*required: str, **members: Shape) -> Shape:
     return Shape(dict, members=members, required=required)
+
+
+def required(**members: Shape) -> Shape:
+    """A structure that needs all its members."""
+    return structure(*members, **members)
 
 
 def named(name: str, shape: Shape) -> Shape:
@@ -108,8 +112,7 @@ def unquoted_violation(place: str, rule: str) -> TableError:
 
 
 def shown(value: Any, shape: Shape | None = None) -> str:
-    """Quote the beginning of an unvalidated value for an error. Like DynamoDB, it uses Java's format if the shape is
-    known."""
+    """Quote the beginning of an unvalidated value for an error. Given a shape, use Java's format as DynamoDB does."""
     if shape is not None:
         if shape.members is not None and isinstance(value, dict):
             members = [f"{_lowered(name)}={shown(value.get(name), one)}" for name, one in shape.members.items()]

@@ -49,8 +49,7 @@ def signature_in(authorization: str) -> Signature:
 def verify(
     signature: Signature, secret: str, path: str, header: Callable[[str], Sequence[str]], body: bytes, now_ms: int
 ) -> None:
-    """Raise `TableError` unless this POST was signed recently with `secret`. `header` returns the values of a
-    header."""
+    """Raise `TableError` unless this POST was signed recently with `secret`. `header` returns a header's values."""
     names, signed_at = signature.signed_headers.split(";"), "".join(header("x-amz-date"))
     if not all(name in names for name in _MUST_BE_SIGNED):
         raise _invalid("'Host' and 'X-Amz-Target' must be 'SignedHeaders' in the AWS Authorization.")
@@ -59,9 +58,8 @@ def verify(
     request = f"POST\n{path}\n\n{headers}\n{signature.signed_headers}\n{hashlib.sha256(body).hexdigest()}"
     request_digest = hashlib.sha256(request.encode("utf-8", "surrogateescape")).hexdigest()
     text = f"{ALGORITHM}\n{signed_at}\n{signature.scope}\n{request_digest}"
-    if not hmac.compare_digest(
-        hmac.digest(_key(secret, signature.scope), text.encode(), "sha256").hex(), signature.digest
-    ):
+    expected = hmac.digest(_key(secret, signature.scope), text.encode(), "sha256").hex()
+    if not hmac.compare_digest(expected, signature.digest):
         raise _invalid(_MISMATCH)
 
 

@@ -17,6 +17,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.tables import deleted_streams, limits, streams
 from quorate.data.tables.errors import TableError, invalid, not_found
+from quorate.data.tables.storage import trusted
 from quorate.data.tables.table import Stream, Table, bucket_of
 
 _STREAM_ARN: Final = re.compile(TABLE_ARN.pattern + r"/stream/([^/|]+)")
@@ -99,13 +100,13 @@ async def _with_stream(call: Call, arn: str, read: Callable[[_Found], sessions.O
 async def _find(call: Call, arn: str, name: str, label: str) -> _Found:
     session = call.session
     for is_copy in (False, True):
-        finding = (
-            deleted_streams.find(session, name, created_ms_of(label)) if is_copy else call.catalog.find(session, name)
-        )
-        table = await finding
+        if is_copy:
+            table = await deleted_streams.find(session, name, created_ms_of(label))
+        else:
+            table = await call.catalog.find(session, name)
         for stream in table.streams if table else ():
             if table and stream_label(stream) == label and stream.is_kept(session.now_ms()):
-                return _Found(table, stream, deleted_streams.trusted(session) if is_copy else session, is_copy)
+                return _Found(table, stream, trusted(session) if is_copy else session, is_copy)
     raise not_found(f"Stream: {arn} not found")
 
 
@@ -138,10 +139,8 @@ async def _description(request: Document, found: _Found) -> Document:
         "KeySchema": key_schema(table.schema),
         "Shards": shards,
     }
-    return {
-        "StreamDescription": description
-        | ({"LastEvaluatedShardId": listed[limit - 1][1]} if len(listed) > limit else {})
-    }
+    more = {"LastEvaluatedShardId": listed[limit - 1][1]} if len(listed) > limit else {}
+    return {"StreamDescription": description | more}
 
 
 async def get_shard_iterator(call: Call, request: Document) -> Document:

@@ -11,7 +11,7 @@ from xxhash import xxh3_128_digest
 from quorate.api.dynamodb import definitions
 from quorate.api.dynamodb.call import FLAG, NAME, NO_BODY, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.descriptions import describe, describe_index
-from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of, structure
+from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of, required, structure
 from quorate.data.tables import indexes, limits
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
 from quorate.data.tables.table import Table
@@ -201,13 +201,9 @@ def _nothing_listed(member: str, **parameters: Shape) -> Operation:
 _TABLE_NAME: Final = replace(TABLE_NAME, name_check="utf-16")
 _ATTRIBUTE: Final = Shape(str, 1, 255)
 _NUMBER: Final = Shape(int, high=2**63 - 1)
-_KEY_ELEMENT: Final = named(
-    "KeySchemaElement", structure("AttributeName", "KeyType", AttributeName=_ATTRIBUTE, KeyType=one_of("HASH", "RANGE"))
-)
+_KEY_ELEMENT: Final = named("KeySchemaElement", required(AttributeName=_ATTRIBUTE, KeyType=one_of("HASH", "RANGE")))
 _THROUGHPUTS: Final = {
-    "ProvisionedThroughput": structure(
-        "WriteCapacityUnits", "ReadCapacityUnits", WriteCapacityUnits=POSITIVE, ReadCapacityUnits=POSITIVE
-    ),
+    "ProvisionedThroughput": required(WriteCapacityUnits=POSITIVE, ReadCapacityUnits=POSITIVE),
     "OnDemandThroughput": structure(MaxReadRequestUnits=_NUMBER, MaxWriteRequestUnits=_NUMBER),
     "WarmThroughput": structure(ReadUnitsPerSecond=_NUMBER, WriteUnitsPerSecond=_NUMBER),
 }
@@ -215,22 +211,20 @@ _PROJECTION: Final = structure(
     ProjectionType=one_of("ALL", "INCLUDE", "KEYS_ONLY"), NonKeyAttributes=list_of(_ATTRIBUTE, 1, 20)
 )
 _INDEX: Final = ("IndexName", "KeySchema", "Projection")
-_LOCAL_INDEX: Final = structure(*_INDEX, IndexName=NAME, KeySchema=list_of(_KEY_ELEMENT, 1, 2), Projection=_PROJECTION)
+_LOCAL_INDEX: Final = required(IndexName=NAME, KeySchema=list_of(_KEY_ELEMENT, 1, 2), Projection=_PROJECTION)
 _GLOBAL_INDEX: Final = structure(
     *_INDEX, IndexName=NAME, KeySchema=list_of(_KEY_ELEMENT, 1, 8), Projection=_PROJECTION, **_THROUGHPUTS
 )
 _INDEX_UPDATE: Final = structure(
     Update=structure("IndexName", IndexName=NAME, **_THROUGHPUTS),
     Create=_GLOBAL_INDEX,
-    Delete=structure("IndexName", IndexName=NAME),
+    Delete=required(IndexName=NAME),
 )
 _TAG_KEY: Final = Shape(str, 1, 128)
-_TAGS: Final = list_of(structure("Key", "Value", Key=_TAG_KEY, Value=Shape(str, 0, 256)))
+_TAGS: Final = list_of(required(Key=_TAG_KEY, Value=Shape(str, 0, 256)))
 _VIEWS: Final = one_of("NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY")
 _DEFINITION: Final = {
-    "AttributeDefinitions": list_of(
-        structure("AttributeName", "AttributeType", AttributeName=_ATTRIBUTE, AttributeType=one_of("B", "N", "S"))
-    ),
+    "AttributeDefinitions": list_of(required(AttributeName=_ATTRIBUTE, AttributeType=one_of("B", "N", "S"))),
     "TableName": _TABLE_NAME,
     "BillingMode": one_of("PROVISIONED", "PAY_PER_REQUEST"),
     **_THROUGHPUTS,
@@ -251,31 +245,24 @@ _CREATE: Final = structure(
     Tags=_TAGS,
 )
 _UPDATE: Final = structure("TableName", **_DEFINITION, GlobalSecondaryIndexUpdates=list_of(_INDEX_UPDATE))
-_NAMED: Final = structure("TableName", TableName=_TABLE_NAME)
-_ARN: Final = {"ResourceArn": Shape(str, 1, 1_283)}
-_TIME_TO_LIVE: Final = structure(
-    "TableName",
-    "TimeToLiveSpecification",
-    TableName=TABLE_NAME,
-    TimeToLiveSpecification=structure("Enabled", "AttributeName", Enabled=FLAG, AttributeName=_ATTRIBUTE),
+_NAMED: Final = required(TableName=_TABLE_NAME)
+_ARN: Final = Shape(str, 1, 1_283)
+_TIME_TO_LIVE: Final = required(
+    TableName=TABLE_NAME, TimeToLiveSpecification=required(Enabled=FLAG, AttributeName=_ATTRIBUTE)
 )
-_BACKUPS: Final = structure(
-    "TableName",
-    "PointInTimeRecoverySpecification",
-    TableName=TABLE_NAME,
-    PointInTimeRecoverySpecification=structure(
-        "PointInTimeRecoveryEnabled", PointInTimeRecoveryEnabled=FLAG, RecoveryPeriodInDays=Shape(int, 1, 35)
-    ),
+_RECOVERY: Final = structure(
+    "PointInTimeRecoveryEnabled", PointInTimeRecoveryEnabled=FLAG, RecoveryPeriodInDays=Shape(int, 1, 35)
 )
+_BACKUPS: Final = required(TableName=TABLE_NAME, PointInTimeRecoverySpecification=_RECOVERY)
 OPERATIONS: Final = {
     "CreateTable": Operation(create_table, _CREATE, is_audited=True),
     "UpdateTable": Operation(update_table, _UPDATE, is_audited=True),
     "DeleteTable": Operation(delete_table, _NAMED, is_audited=True),
     "DescribeTable": Operation(describe_table, _NAMED),
     "ListTables": Operation(list_tables, structure(Limit=Shape(int, 1, _LISTED_MAX), ExclusiveStartTableName=NAME)),
-    "TagResource": Operation(tag_resource, structure("ResourceArn", "Tags", **_ARN, Tags=_TAGS)),
-    "UntagResource": Operation(untag_resource, structure("ResourceArn", "TagKeys", **_ARN, TagKeys=list_of(_TAG_KEY))),
-    "ListTagsOfResource": Operation(list_tags_of_resource, structure("ResourceArn", **_ARN)),
+    "TagResource": Operation(tag_resource, required(ResourceArn=_ARN, Tags=_TAGS)),
+    "UntagResource": Operation(untag_resource, required(ResourceArn=_ARN, TagKeys=list_of(_TAG_KEY))),
+    "ListTagsOfResource": Operation(list_tags_of_resource, required(ResourceArn=_ARN)),
     "UpdateTimeToLive": Operation(update_time_to_live, _TIME_TO_LIVE, is_audited=True),
     "DescribeTimeToLive": Operation(describe_time_to_live, _NAMED),
     "DescribeContinuousBackups": Operation(continuous_backups, _NAMED),
@@ -284,7 +271,7 @@ OPERATIONS: Final = {
     "DescribeContributorInsights": Operation(
         describe_contributor_insights, structure("TableName", TableName=TABLE_NAME, IndexName=NAME)
     ),
-    "GetResourcePolicy": Operation(get_resource_policy, structure("ResourceArn", **_ARN)),
+    "GetResourcePolicy": Operation(get_resource_policy, required(ResourceArn=_ARN)),
     "DescribeLimits": Operation(describe_limits, structure()),
     "DescribeEndpoints": Operation(describe_endpoints, structure()),
     "ListBackups": _nothing_listed(

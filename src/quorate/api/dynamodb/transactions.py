@@ -12,14 +12,14 @@ from quorate.api.dynamodb.call import ATTRIBUTES, TABLE_NAME, TEXT, Call, Docume
 from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
 from quorate.api.dynamodb.clauses import NAMES, Clauses, clauses_of
 from quorate.api.dynamodb.items import CONDITION, Parsed, checked_write, parsed_write, read_item
-from quorate.api.dynamodb.shapes import Shape, list_of, structure
+from quorate.api.dynamodb.shapes import Shape, list_of, required, structure
 from quorate.data.keys import Key
 from quorate.data.tables import limits, reads, writes
+from quorate.data.tables.completions import Token
 from quorate.data.tables.errors import Mismatch, TableError, invalid
 from quorate.data.tables.expressions.syntax import Constant
 from quorate.data.tables.storage import ITEMS, load
 from quorate.data.tables.table import Table
-from quorate.data.tables.tokens import Token
 from quorate.data.tables.values import Item, checked_item, item_size, value_size
 from quorate.data.tables.writes import Cancelled, Write
 from quorate.node.buckets.table_names import TOKEN_BUCKET
@@ -57,8 +57,7 @@ async def write_together(call: Call, request: Document, entries: list[Document],
         elif meter.is_wanted:
             stored = await load(call.session, write.key, ITEMS)
             meter.read_item(write.table, stored, consistent=True)
-    metrics = collection_metrics(request, [write for write in checked if write.kind != writes.CHECK])
-    return meter.of_all() | ({"ItemCollectionMetrics": metrics} if metrics else {})
+    return meter.of_all() | collection_metrics(request, [write for write in checked if write.kind != writes.CHECK])
 
 
 async def _parsed_entry(call: Call, entry: Document) -> Parsed:
@@ -147,25 +146,17 @@ _WRITE: Final = structure(
     Update=structure("TableName", "Key", "UpdateExpression", Key=ATTRIBUTES, UpdateExpression=TEXT, **CONDITION),
 )
 _GET: Final = structure("TableName", "Key", TableName=TABLE_NAME, Key=ATTRIBUTES, ProjectionExpression=TEXT, **NAMES)
+_WRITES: Final = structure(
+    "TransactItems",
+    TransactItems=list_of(_WRITE, 1, limits.TRANSACTION_ITEMS_MAX),
+    ClientRequestToken=Shape(str, 1, 36),
+    **CAPACITY,
+    **METRICS,
+)
+_GETS: Final = structure(
+    "TransactItems", TransactItems=list_of(required(Get=_GET), 1, limits.TRANSACTION_ITEMS_MAX), **CAPACITY
+)
 OPERATIONS: Final = {
-    "TransactWriteItems": Operation(
-        transact_write_items,
-        structure(
-            "TransactItems",
-            TransactItems=list_of(_WRITE, 1, limits.TRANSACTION_ITEMS_MAX),
-            ClientRequestToken=Shape(str, 1, 36),
-            **CAPACITY,
-            **METRICS,
-        ),
-        has_older_wording=True,
-    ),
-    "TransactGetItems": Operation(
-        transact_get_items,
-        structure(
-            "TransactItems",
-            TransactItems=list_of(structure("Get", Get=_GET), 1, limits.TRANSACTION_ITEMS_MAX),
-            **CAPACITY,
-        ),
-        has_older_wording=True,
-    ),
+    "TransactWriteItems": Operation(transact_write_items, _WRITES, has_older_wording=True),
+    "TransactGetItems": Operation(transact_get_items, _GETS, has_older_wording=True),
 }

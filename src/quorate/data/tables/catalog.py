@@ -15,7 +15,6 @@ from functools import partial
 from math import inf
 from typing import Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.base import steps
@@ -24,10 +23,10 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
-from quorate.data.session import Failed, Session
+from quorate.data.session import Failed, Session, checked
 from quorate.data.tables import deleted_streams, indexes, limits
 from quorate.data.tables.errors import TableError, invalid, not_found
-from quorate.data.tables.storage import load, store, transact
+from quorate.data.tables.storage import TABLES, load, store, transact
 from quorate.data.tables.stream_search import StreamSearch
 from quorate.data.tables.table import DESCRIPTION_KEY, Table, bucket_of
 from quorate.data.tables.values import Item
@@ -36,7 +35,6 @@ from quorate.node.buckets.table_names import BUCKET_PREFIX, TOKEN_BUCKET
 from quorate.node.membership.regions import nodes_of_largest
 from quorate.node.store import Admin, Store
 
-_TABLES: Final = msgspec.json.Decoder(Table)
 _LEASES_MAX: Final = 2_500
 _BUCKET_ATTEMPTS: Final = 20
 _BUCKET_PAUSE_MS: Final = 200
@@ -63,8 +61,7 @@ class Catalog:
         self.stream_search = StreamSearch()
 
     async def table(self, session: Session, name: str, need: Need) -> Table:
-        """The description of a table, possibly cached, if the user has the right `need`. Raises `TableError` or
-        `Forbidden`."""
+        """A table's description, possibly cached. Raises `TableError`, or `Forbidden` without the right `need`."""
         lease = self._leases.get(name)
         if lease is not None and self._holds(session, lease):
             table: Table | None = lease.table
@@ -91,8 +88,7 @@ class Catalog:
         return is_recent and lease.epoch == self.node.bucket_epoch(lease.table.bucket)
 
     async def find(self, session: Session, name: str) -> Table | None:
-        """Read a table's current description from its replicas, and cache it. Returns None if there is no such
-        table."""
+        """Read a table's current description from its replicas, and cache it. Returns None if the table is absent."""
         read_ms, epoch = session.database.clock.monotonic_ms(), self.node.bucket_epoch(bucket_of(name))
         table = await self.read(session, bucket_of(name))
         if table is None or len(self._leases) > _LEASES_MAX:
@@ -112,7 +108,7 @@ class Catalog:
             await self._confirm_ring()
         if not self._may_hold_table(bucket):
             return None
-        table = await load(session, (bucket, DESCRIPTION_KEY), _TABLES)
+        table = await load(session, (bucket, DESCRIPTION_KEY), TABLES)
         if table is None or table.bucket == bucket:
             return table
         # The bucket was imported or restored under another name.
@@ -122,9 +118,7 @@ class Catalog:
         return self.node.bucket_properties(bucket).serialised
 
     async def _confirm_ring(self) -> None:
-        failure = await steps.Wait[Failure | None](self.node.confirm_ring)
-        if failure is not None:
-            raise Failed(failure)
+        checked(await steps.Wait[Failure | None](self.node.confirm_ring))
 
     def buckets(self) -> list[bytes]:
         """The buckets whose names are those of tables. A table may have been deleted, or not be created yet."""
@@ -196,8 +190,7 @@ class Catalog:
         return self._may_hold_table(bucket) and (bucket == TOKEN_BUCKET or bucket in self.node.buckets())
 
     async def change(self, session: Session, name: str, change: Callable[[Table], Table]) -> Table:
-        """Replace a table's description by the result of `change`, which may run several times and may raise
-        `TableError`."""
+        """Replace a table's description by the result of `change`, which may run repeatedly or raise `TableError`."""
         key = (bucket_of(name), DESCRIPTION_KEY)
         require(session.account, Need.WRITE, key[0])
         await self.describe(session, name)

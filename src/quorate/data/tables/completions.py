@@ -1,4 +1,4 @@
-"""Applies an update once, whichever nodes receive its retries.
+"""Applies an update or a transaction once, whichever nodes receive its retries.
 
 An update such as `ADD` gives another result if it runs twice. So it commits together with a *completion record*, which
 has its request's id and its reply. All completion records of an item are under one key, and each is kept for ten
@@ -9,25 +9,33 @@ That key has a bounded size, so a busy item evicts records early. A retry that f
 was evicted in the last ten minutes. Otherwise its outcome is unknown.
 
 A key for each request would leave a tombstone for a day, and records inside the item would be erased by a put.
+
+A transaction commits together with a key in `TOKEN_BUCKET` instead, for its `ClientRequestToken`. A token can be reused
+after ten minutes. Its key also holds the id of the request and stays for a day, so a retry of that request is
+recognised even if a clock is wrong by hours. A transaction without a token gets one that is named after its request's
+id, and so stops only that request's retries.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.limits import KIB
-from quorate.data.session import Failed, Session
+from quorate.data.keys import Key
+from quorate.data.session import Session, checked
 from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.errors import TableError
 from quorate.data.tables.expressions.syntax import Action, Call, Constant
 from quorate.data.tables.limits import TOKEN_TTL_MS
 from quorate.data.tables.storage import encode, load, store
 from quorate.data.tables.values import SETS, kind_of
 from quorate.data.tables.writes import Write, Written
+from quorate.node.buckets.table_names import TOKEN_BUCKET
 
 COMPLETIONS_BYTES_MAX: Final = 16 * KIB
 """The limit on the completion records of one item. It holds about 350 with empty replies."""
@@ -88,13 +96,10 @@ def _is_repeatable(action: Action) -> bool:
 async def update_once(
     session: Session, catalog: Catalog, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]
 ) -> Reply:
-    """Apply the update unless an earlier attempt has, and return that attempt's reply. `reply_of` may run several
-    times."""
+    """Apply the update, or return the reply of an earlier attempt that has. `reply_of` may run several times."""
     guard, attempt.has_completion = _Guard(write, attempt, reply_of), True
     await writes.write_guarded(session, catalog, write, guard)
-    if isinstance(guard.outcome, Failure):
-        raise Failed(guard.outcome)
-    return guard.outcome
+    return checked(guard.outcome)
 
 
 class _Guard:
@@ -147,3 +152,46 @@ def _trimmed(completions: _Completions, new: _Completion) -> _Completions:
         else:
             kept.append(completion)
     return _Completions(new.at_ms if excess > 0 else lost_ms, kept)
+
+
+class _Use(msgspec.Struct, array_like=True):
+    """The stored use of a token. A request without an id stores only its digest instead, for ten minutes."""
+
+    digest: str
+    request_id: str
+    at_ms: int
+    by_retry: bool
+
+
+_USES: Final[msgspec.json.Decoder[str | _Use]] = msgspec.json.Decoder(str | _Use)
+
+
+class Token(NamedTuple):
+    """A `writes.Guard` that stops a transaction if its token was used. `TOKEN_BUCKET` must be prepared first."""
+
+    name: bytes
+    digest: str
+    """A hash of the transaction's items. It is empty if the client has sent no token."""
+    attempt: Attempt | None
+
+    @property
+    def key(self) -> Key:
+        return TOKEN_BUCKET, self.name
+
+    async def stops(self, inside: Session) -> bool:
+        used, attempt = await load(inside, self.key, _USES), self.attempt
+        if isinstance(used, _Use):
+            if attempt is not None and used.request_id == attempt.request_id and (attempt.is_retry or used.by_retry):
+                return True
+            used = used.digest if self.digest and inside.now_ms() - used.at_ms < TOKEN_TTL_MS else None
+        if used not in (None, self.digest):
+            message = "The request uses the same client token as a previous, but non-identical request."
+            raise TableError("IdempotentParameterMismatchException", message)
+        return used is not None
+
+    async def note(self, inside: Session, results: Sequence[Written]) -> None:
+        if self.attempt is None:
+            await store(inside, self.key, self.digest, TOKEN_TTL_MS)
+        else:
+            use = _Use(self.digest, self.attempt.request_id, inside.now_ms(), self.attempt.is_retry)
+            await store(inside, self.key, use, KEY_TTL_MS)

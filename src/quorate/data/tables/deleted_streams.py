@@ -7,7 +7,7 @@ these keys, which expire:
     <table> <stream>.<shard>[.<page>]       the records, as in `streams`
     <table> <stream>.<shard>+               the number of the next page to copy
 
-Copying is idempotent, so any node can continue it after an interruption.
+Copying is idempotent, so any node can continue it after an interruption. Readers need the right to the deleted table.
 """
 
 from __future__ import annotations
@@ -23,18 +23,16 @@ from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Session
 from quorate.data.tables import limits, streams
-from quorate.data.tables.storage import decoded, load, store, transact
+from quorate.data.tables.storage import TABLES, decoded, load, store, transact, trusted
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, bucket_of
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.store import KeysRequest
-from quorate.node.users.users import EVERYTHING
 
 BUCKET: Final = BUCKET_PREFIX
 """No table has this bucket, and a right to a prefix of its name includes every table."""
 _PREFIX: Final = b"{deleted}"
 _TTL_MS: Final = limits.STREAM_RETENTION_MS
 _PAGES_PER_STEP: Final = 16
-_TABLES: Final = msgspec.json.Decoder(Table)
 _NUMBERS: Final = msgspec.json.Decoder(int)
 
 
@@ -45,13 +43,6 @@ def head_key(table: Table, stream: Stream, shard: int) -> Key:
 
 def _name(table_name: str, created_ms: int) -> bytes:
     return b"%b %020d" % (table_name.encode(), created_ms)
-
-
-def trusted(session: Session) -> Session:
-    """A session for the copies. The caller checks the user's right to the deleted table instead."""
-    forked = session.fork()
-    forked.account = EVERYTHING
-    return forked
 
 
 def streams_to_keep(session: Session, table: Table) -> list[Stream]:
@@ -80,7 +71,7 @@ async def _copy_shard(session: Session, table: Table, stream: Stream, shard: int
     head, copy = streams.head_key(table, stream, shard), head_key(table, stream, shard)
 
     async def close(inside: Session) -> streams.Page | None:
-        present = await load(inside, (table.bucket, DESCRIPTION_KEY), _TABLES)
+        present = await load(inside, (table.bucket, DESCRIPTION_KEY), TABLES)
         is_same = present is not None and present.id == table.id and present.deleting
         return await streams.close(inside, head) if is_same else None
 
@@ -107,7 +98,7 @@ async def find(session: Session, table_name: str, created_ms: int) -> Table | No
     key = BUCKET, _PREFIX + _name(table_name, created_ms)
     if not session.is_register(key):
         return None
-    return await load(trusted(session), key, _TABLES)
+    return await load(trusted(session), key, TABLES)
 
 
 async def listed(session: Session, table_name: str, after: tuple[str, int], count: int) -> list[Table]:
@@ -122,7 +113,7 @@ async def listed(session: Session, table_name: str, after: tuple[str, int], coun
         request = replace(request, start=max(start, f"{table_name} ".encode()), stop=f"{table_name}!".encode())
     while len(found) < count and session.is_register((BUCKET, _PREFIX)):
         page = await trusted(session).keys(request)
-        tables = [decoded(result, _TABLES) for result in page.results]
+        tables = [decoded(result, TABLES) for result in page.results]
         found += [table for table in tables if table is not None and session.account.reads(table.bucket)]
         if not page.cursor:
             break

@@ -24,8 +24,7 @@ class KeyCondition(NamedTuple):
 class KeyRange(NamedTuple):
     """The places that consist of `prefix` and a suffix with start ≤ suffix < stop.
 
-    An item's *place* determines its order. In a table it is the item's key, and in an index its term followed by its
-    key.
+    An item's *place* determines its order. In a table it is the item's key, and in an index its term and then its key.
     """
 
     prefix: bytes
@@ -44,8 +43,7 @@ class KeyRange(NamedTuple):
 
 
 def key_conditions(expression: Node) -> dict[str, KeyCondition]:
-    """Split a key condition into one condition for each attribute. Raises `TableError` unless they are joined by
-    AND."""
+    """Split a key condition into one condition for each attribute. Raises `TableError` unless AND joins them."""
     found: dict[str, KeyCondition] = {}
     waiting = [expression]
     while waiting:
@@ -83,8 +81,7 @@ def key_condition(call: Call) -> tuple[str, KeyCondition]:
 
 
 def range_of(table: Table, index: Index | None, conditions: dict[str, KeyCondition]) -> KeyRange:
-    """The range of a table or index that the key conditions select. Raises `TableError` unless they fit its key
-    schema."""
+    """The range of a table or index that the key conditions select. Raises `TableError` unless they fit its schema."""
     schema = (index or table).schema
     used = _in_order(schema, conditions)
     sorts = len(used) > len(schema.partition)

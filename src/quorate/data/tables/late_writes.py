@@ -35,8 +35,7 @@ from quorate.node.requests import PutRequest
 IN_DOUBT_MAX: Final = 10_000
 """The most in-doubt writes that a node remembers. Further ones get their records only if their clients retry."""
 _SEARCHES_MAX: Final = 4
-"""How often a shard is searched before the transaction. Each search covers the pages that filled during the previous
-one."""
+"""How often a shard is searched before the transaction. Each search covers the pages filled during the last one."""
 _CANNOT_TELL: Final = Failure(
     "unknown", "an earlier attempt may be missing from the new stream, which a node of release 0.2.0 has written to"
 )
@@ -49,8 +48,7 @@ def note_in_doubt(catalog: Catalog, table: Table, item: Item) -> None:
 
 
 async def resolve_in_doubt(database: Database, catalog: Catalog) -> None:
-    """Resolve this node's in-doubt writes. After a temporary failure, that write moves to the end, and the round
-    stops."""
+    """Resolve this node's in-doubt writes. After a temporary failure, that write goes last, and the round stops."""
     for _ in range(len(catalog.in_doubt)):
         session, (table, key) = Session(database), catalog.in_doubt.popleft()
         failure = await session.outcome(_resolve(session, catalog, table, key))

@@ -54,8 +54,7 @@ REQUEST_VALUES_MAX: Final = 2_000_000
 REQUEST_DECODED_BYTES_MAX: Final = 448 * MIB
 """The limit on the memory of a decoded request. It admits a 16 MiB batch that has only one-digit numbers."""
 REQUEST_MEMORY_BYTES_MAX: Final = REQUEST_DECODED_BYTES_MAX + 128 * MIB
-"""The limit on the memory of a request together with the items that it reads. A batch leaves further items
-unprocessed."""
+"""The limit on the memory of a request together with the items that it reads. A batch leaves the rest unprocessed."""
 REQUEST_ELEMENTS_MAX: Final = 10_000
 """The limit on keys, names, conditions and updates in one request. Values inside attributes do not count."""
 RESERVED_BYTES_MAX: Final = 160 * MIB

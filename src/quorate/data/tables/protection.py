@@ -6,25 +6,18 @@ These checks prevent mistakes. They are not atomic with the command that follows
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final
-
-import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.data.fan_out import for_each
 from quorate.data.session import Session
+from quorate.data.tables.storage import TABLES, trusted
 from quorate.data.tables.table import DESCRIPTION_KEY, Table
 from quorate.node.buckets.table_names import BUCKET_PREFIX
-from quorate.node.users.users import EVERYTHING
-
-_TABLES: Final = msgspec.json.Decoder(Table)
 
 
 async def check_deletion(session: Session, buckets: Iterable[bytes]) -> None:
     """Raises `CallerError` if one of these buckets holds a table with deletion protection."""
     candidates = [bucket for bucket in buckets if bucket.startswith(BUCKET_PREFIX)]
-    if not candidates:
-        return
     tables = await for_each(session, candidates, lambda bucket: _table_in(session, bucket))
     for bucket, table in zip(candidates, tables, strict=True):
         if table is not None and table.protected:
@@ -46,10 +39,8 @@ async def _table_in(session: Session, bucket: bytes) -> Table | None:
     key = (bucket, DESCRIPTION_KEY)
     if not session.is_register(key):
         return None
-    reader = session.fork()
-    reader.account = EVERYTHING  # The protection also applies to users who may not read the table.
-    found = await reader.get(key)
+    found = await trusted(session).get(key)  # The protection also applies to users who may not read the table.
     try:
-        return _TABLES.decode(found.siblings[-1].value)
+        return TABLES.decode(found.siblings[-1].value)
     except (IndexError, ValueError, RecursionError):
         return None  # A foreign value under this key must not prevent deleting the bucket.

@@ -76,14 +76,12 @@ class Page(NamedTuple):
 
 
 def weight(whole_size: int, entry_size: int) -> int:
-    """The bytes that an index entry counts towards a full page. Its whole item is in memory, so a share of that counts
-    too."""
+    """Read up to `limit` items, or fewer at 1 MB or if they take much memory. Items outside `index` are skipped."""
     return max(entry_size, whole_size // limits.ITEM_BYTES_PER_PAGE_BYTE)
 
 
 async def read_page(session: Session, source: Source, table: Table, index: Index | None, limit: int) -> Page:
-    """Read up to `limit` items, and stop early if they reach 1 MB or take much memory. Items outside `index` are
-    skipped."""
+    """Read up to `limit` items, or fewer if they reach 1 MB or take much memory. Skip items outside `index`."""
     items: list[Item] = []
     size = filled = decoded_bytes = 0
     while (more := await source.more(limit - len(items))) is not None:

@@ -1,31 +1,67 @@
-"""Reads and writes the JSON documents in a table's bucket."""
+"""Reads and writes the JSON documents in a table's bucket, and bounds the time and memory of decoding them."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
 from quorate.base.failure import Failure
+from quorate.base.limits import KIB
+from quorate.base.steps import Divided
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.tables.errors import TableError
-from quorate.data.tables.json_size import measured
 from quorate.data.tables.limits import LONG_JSON_BYTES
-from quorate.data.tables.table import JSON_TYPE
+from quorate.data.tables.table import JSON_TYPE, Table
 from quorate.data.tables.values import Item
 from quorate.data.transactions.runner import atomically
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.requests import PutRequest
+from quorate.node.users.users import EVERYTHING
 
 T = TypeVar("T")
 
 ITEMS: Final = msgspec.json.Decoder(Item)
+TABLES: Final = msgspec.json.Decoder(Table)
 encode: Final = msgspec.json.Encoder().encode
 _DECODED_TOGETHER_BYTES: Final = 4 * LONG_JSON_BYTES
 _FOREIGN: Final = Failure("unavailable", "a key in the table's bucket was not written through DynamoDB's API")
+_SLICE_BYTES: Final = 64 * KIB
+_OBJECT_BYTES: Final = 184
+_ARRAY_BYTES: Final = 64
+_VALUE_BYTES: Final = 60
+"""CPython's memory for a small dict, an empty list, and a short string together with its slot in a container."""
+
+
+class JsonSize(NamedTuple):
+    values: int
+    """The number of commas outside strings, plus one. So {"N": "1"} counts as one value."""
+    decoded_bytes: int
+    """An estimate of the memory that the decoded JSON takes."""
+
+
+def measured(text: bytes) -> Divided[JsonSize]:
+    """Estimate in steps the cost of decoding `text`, which depends far more on the number of its values than on its
+    length. It need not be valid JSON."""
+    commas = objects = arrays = in_string = 0
+    escape = b""
+    for begin in range(0, len(text), _SLICE_BYTES):
+        if begin:
+            yield
+        piece = escape + text[begin : begin + _SLICE_BYTES]
+        if b"\\" in piece:
+            piece = piece.replace(b"\\\\", b"").replace(b'\\"', b"")
+        escape = b"\\" if piece.endswith(b"\\") else b""
+        parts = piece.split(b'"')
+        outside = b"".join(parts[in_string::2])
+        in_string = (in_string + len(parts) - 1) % 2
+        commas += outside.count(b",")
+        objects += outside.count(b"{")
+        arrays += outside.count(b"[")
+    return JsonSize(commas + 1, len(text) + _VALUE_BYTES * commas + _OBJECT_BYTES * objects + _ARRAY_BYTES * arrays)
 
 
 def decoded(found: GetResult, decoder: msgspec.json.Decoder[T]) -> T | None:
@@ -88,9 +124,15 @@ async def store(session: Session, key: Key, document: object, ttl_ms: int = 0) -
         await session.put(PutRequest(*key, encode(document), JSON_TYPE, ttl_ms=ttl_ms))
 
 
+def trusted(session: Session) -> Session:
+    """A session for keys that the user needs no right to."""
+    forked = session.fork()
+    forked.account = EVERYTHING
+    return forked
+
+
 async def transact(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
-    """Like `atomically`, but a `TableError` that the body raises before its first write reaches the caller
-    unchanged."""
+    """Like `atomically`, but a `TableError` that the body raises before its first write reaches the caller intact."""
 
     async def guarded(inside: Session) -> T | TableError:
         try:

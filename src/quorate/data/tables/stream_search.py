@@ -3,8 +3,7 @@
 Full pages never change. So a node reads each of them once, and keeps a short hash of each record's key. Later searches
 read only the pages that have the item's hash.
 
-A pointer from each item to its latest record would be simpler, but would slow every write for the sake of a few
-retries.
+A pointer from each item to its latest record would be simpler, but would slow every write for a few retries.
 """
 
 from __future__ import annotations
@@ -45,8 +44,7 @@ class StreamSearch:
     async def latest(
         self, session: Session, table: Table, head: Key, key: Key, first_page: int
     ) -> tuple[streams.Record | None, int]:
-        """Find the item's latest record in the pages from `first_page` on. Also returns the page number of the shard's
-        head."""
+        """Find the item's latest record in the pages from `first_page` on. Also returns the head's page number."""
         number, records = await streams.head_records(session, head)
         found, end = streams.latest_of(table, key, records), number
         while found is None and end > first_page:

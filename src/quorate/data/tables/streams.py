@@ -114,8 +114,7 @@ async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
     workspace = inside.workspace
     assert workspace is not None, "the caller runs a transaction"
     if full and workspace.lacks([_page_key(head, one.number) for one in full]):
-        # The batch will run again with these keys. Its later transactions may fill more pages, so request twice as
-        # many.
+        # The batch runs again with these keys. Its later transactions may fill more pages, so request twice as many.
         filled = page.number - (decoded(workspace.reads[head], _PAGES) or Page()).number
         workspace.lacks([_page_key(head, page.number + ahead) for ahead in range(filled - 1)])
     for one in full:

@@ -110,9 +110,8 @@ class Upkeep:
             return _REST_FACTOR * busy_ms * len(self._passes)
         await session.pause(min(_REST_FACTOR * busy_ms, _SHARED_REST_MS_MAX))
         if running.counts is not None:
-            await self._change(
-                session, running.table, partial(replace, counts=running.counts, counted_ms=running.began_ms)
-            )
+            counted = partial(replace, counts=running.counts, counted_ms=running.began_ms)
+            await self._change(session, running.table, counted)
         return _INTERVAL_MS
 
     async def _activate_indexes(self, session: Session, table: Table) -> None:

@@ -19,12 +19,10 @@ from quorate.data.tables.errors import TableError, invalid, not_found
 from quorate.data.tables.expressions.evaluation import holds, holds_in_steps
 from quorate.data.tables.expressions.syntax import Action, Node
 from quorate.data.tables.expressions.updates import TOO_LARGE, updated
-from quorate.data.tables.json_size import measured
-from quorate.data.tables.storage import ITEMS, decoded, json_bytes, store, transact, wait_to_decode
+from quorate.data.tables.storage import ITEMS, decoded, json_bytes, measured, store, transact, trusted, wait_to_decode
 from quorate.data.tables.table import Table, is_too_large
 from quorate.data.tables.values import Item, item_size
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.node.users.users import EVERYTHING
 
 PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)
 CONDITION_FAILED: Final = "ConditionalCheckFailedException"
@@ -177,8 +175,7 @@ class _Transaction:
         """The keys of the large items whose memory has been reserved."""
 
     async def run(self, session: Session) -> list[Written] | None:
-        # Transactions that name the same keys share one commit. So writers name only their shards' heads, if there are
-        # any.
+        # Transactions that name the same keys share one commit. So writers name only their shards' heads, if any.
         heads = sorted({head for head in self._heads if head is not None})
         try:
             results = await transact(session, heads or self._keys, self._body)
@@ -196,8 +193,7 @@ class _Transaction:
                 await self._record_late(session, write, None if results is None else results[at], is_late)
 
     async def _record_late(self, session: Session, write: Write, written: Written | None, is_late: bool) -> None:
-        """Add the record that a newly enabled stream may lack. `written` is None if an earlier attempt was applied
-        instead."""
+        """Add the record that a newly enabled stream may lack. `written` is None if an earlier attempt was applied."""
         table = write.table
         is_repeat = written is None or (write.is_retry and written.old == written.new)
         if is_repeat and _has_new_stream(session, table):
@@ -214,9 +210,8 @@ class _Transaction:
         self._current_until_ms = min([self._catalog.current_until_ms(write.table) for write in self._writes])
         if inside.database.clock.monotonic_ms() >= self._current_until_ms:
             raise _OldDescription
-        trusted = inside.fork()
-        trusted.account = EVERYTHING  # Users need no rights to the guard's key.
-        if self._guard is not None and await self._guard.stops(trusted):
+        guarding = trusted(inside)
+        if self._guard is not None and await self._guard.stops(guarding):
             return None
         results = await self._decide(inside)
         records: dict[Key, list[streams.Record]] = {}
@@ -234,7 +229,7 @@ class _Transaction:
             if old != new:
                 await store(inside, key, new)
         if self._guard is not None:
-            await self._guard.note(trusted, results)
+            await self._guard.note(guarding, results)
         return results
 
     async def _decide(self, inside: Session) -> list[Written]:

@@ -12,7 +12,7 @@ from quorate.api.dynamodb import decoding, items, service
 from quorate.base import steps
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.limits import MIB
-from quorate.data.tables import json_size, limits
+from quorate.data.tables import limits, storage
 from quorate.data.tables import values as attribute_values
 from quorate.data.tables.errors import TableError
 from tests.unit.fake_store import FakeClock
@@ -49,9 +49,9 @@ def test_a_check_in_steps_equals_the_plain_one(given):
 
 @pytest.mark.parametrize("slice_bytes", [1, 2, 3, 7])
 def test_the_content_of_strings_is_not_measured(monkeypatch, slice_bytes):
-    monkeypatch.setattr(json_size, "_SLICE_BYTES", slice_bytes)
+    monkeypatch.setattr(storage, "_SLICE_BYTES", slice_bytes)
     text = json.dumps(['\\",{[', "\\", '\\\\"', ",,", {"a": 1}]).encode()
-    assert steps.finished(json_size.measured(text)).values == 5
+    assert steps.finished(storage.measured(text)).values == 5
 
 
 def test_a_batch_that_is_decoded_in_parts_is_stored_whole(shared, monkeypatch):

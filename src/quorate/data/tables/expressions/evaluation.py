@@ -124,8 +124,7 @@ def _operand(node: Node, item: Item) -> Value | None:
 
 
 def project(item: Item, paths: Sequence[Path]) -> Item:
-    """The parts of an item that these disjoint paths name. Selected elements of a list keep their order, without
-    gaps."""
+    """The parts of an item that these disjoint paths name. Elements of a list keep their order, without gaps."""
     tree: dict[Any, Any] = {}
     for path in paths:
         value = find(item, path.parts)

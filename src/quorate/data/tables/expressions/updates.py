@@ -58,8 +58,7 @@ def updated(item: Item, actions: Sequence[Action]) -> Item:
 
 
 def _own_container(item: Item, parts: tuple[Any, ...]) -> Any:
-    """The map or list that contains the path's last part. It and its parents are copied first, because values are
-    shared."""
+    """The map or list that contains the path's last part. Values are shared, so it and its parents are copied."""
     container: Any = item
     for part in parts[:-1]:
         ((kind, content),) = container[part].items()
