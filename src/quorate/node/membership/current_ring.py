@@ -268,9 +268,6 @@ class CurrentRing(LocalRing):
         of_value(ring)
         self.make_durable(self.chain.learn(ring), lambda verdict: None)
 
-    def on_announcement(self, member: int, message: Announcement) -> None:
-        self.learn(message.ring)
-
     def on_ring_ask(self, member: int, message: RingAsk) -> None:
         ring, position = self.chain.confirmed, (message.forced, message.version)
         forked = ring.position == position and message.digest not in (0, ring.id.digest)

@@ -28,7 +28,6 @@ from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata, Fate, fate_of, following, of_value
 from quorate.node.membership.paxos.confirmation import known_everywhere
-from quorate.node.membership.paxos.ledger import Held
 from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Outcome, Outgoing, Proposer, retry_delay_ms
 from quorate.node.membership.paxos.protocol import (
     NO_BALLOT,
@@ -234,10 +233,8 @@ class RingDecisions(Component):
         for member, message in outgoing:
             if member != self._ports.number:
                 self._ports.transport.send(member, message)
-            elif isinstance(message, Prepare):
-                self._answer(self._chain.on_prepare(member, message), member)
             else:
-                self._answer(self._chain.on_accept(member, message), member)
+                self.vote(member, message)
         if proposer is not None and proposer is self._proposer and proposer.outcome is not None:
             self._ended(proposer.outcome)
 
@@ -337,13 +334,8 @@ class RingDecisions(Component):
 
     # --- voting ---
 
-    def on_prepare(self, member: int, message: Prepare) -> None:
-        self._answer(self._chain.on_prepare(member, message), member)
-
-    def on_accept(self, member: int, message: Accept) -> None:
-        self._answer(self._chain.on_accept(member, message), member)
-
-    def _answer(self, held: Held[Reply], member: int) -> None:
+    def vote(self, member: int, message: Prepare | Accept) -> None:
+        """Answer the proposer `member`, which may be this node, once the answer is durable."""
 
         def reply(answer: Reply) -> None:
             if member == self._ports.number:
@@ -353,6 +345,8 @@ class RingDecisions(Component):
                 answer = replace(answer, ring=self._rings.for_member(member, answer.ring))
             self._ports.transport.send(member, answer)
 
+        chain = self._chain
+        held = chain.on_prepare(member, message) if isinstance(message, Prepare) else chain.on_accept(member, message)
         self._rings.make_durable(held, reply)
 
     # --- what others have left unfinished ---

@@ -28,7 +28,7 @@ from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.component import Component
 from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata, of_value
-from quorate.node.membership.paxos.decisions import Change, RingDecisions
+from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.store import Admin
 
@@ -76,9 +76,15 @@ class RingForks(Component):
     async def _merged(self, other: RingValue) -> bool:
         """Apply the changes of `other` to this node's ring. Returns False if that must be retried."""
         rings, view = self._rings, self._view
+
+        def newer(present: ClusterMetadata) -> ClusterMetadata:
+            if present.ring.version > other.version:
+                raise CallerError("the fork has ended")
+            return present.next_version()
+
         if rings.chain.confirmed.position <= other.position:
             # Decide a newer version first. The nodes on both branches adopt it, which ends the fork.
-            failure = await self._decisions.decided(_next_after(other))
+            failure = await self._decisions.decided(newer)
             if failure is not None and rings.chain.confirmed.position <= other.position:
                 return False
         theirs = of_value(other)
@@ -136,12 +142,3 @@ def lost_settings(present: BucketTable, other: BucketTable) -> dict[bytes, dict[
                 said = f"{name}={ours[name]} of bucket '{bucket.decode(errors='replace')}'"
                 log.warning("%s stays; the other decision was %s=%s", said, name, value)
     return lost
-
-
-def _next_after(other: RingValue) -> Change:
-    def change(present: ClusterMetadata) -> ClusterMetadata:
-        if present.ring.version > other.version:
-            raise CallerError("the fork has ended")
-        return present.next_version()
-
-    return change

@@ -19,12 +19,12 @@ def register_paxos(dispatch: Dispatch, rings: CurrentRing, decisions: RingDecisi
 
     dispatch.register(
         {
-            protocol.Prepare: ignoring_age(decisions.on_prepare),
-            protocol.Accept: ignoring_age(decisions.on_accept),
+            protocol.Prepare: ignoring_age(decisions.vote),
+            protocol.Accept: ignoring_age(decisions.vote),
             protocol.Promise: ignoring_age(decisions.on_reply),
             protocol.Assent: ignoring_age(decisions.on_reply),
             protocol.Refusal: ignoring_age(decisions.on_reply),
-            protocol.Announcement: ignoring_age(rings.on_announcement),
+            protocol.Announcement: lambda member, message, age_ms: rings.learn(message.ring),
             protocol.RingAsk: ignoring_age(rings.on_ring_ask),
             protocol.RecoveryQuestion: ignoring_age(recovery.on_question),
             protocol.RecoveryAnswer: ignoring_age(recovery.on_answer),

@@ -76,8 +76,8 @@ class Ledger:
     def __init__(self, saved: LedgerState) -> None:
         self.now = saved
         self.durable = saved
-        self._serial = 0
-        self._durable_serial = 0
+        self.serial = self.durable_serial = 0
+        """The number of changes that led to `now`, and to `durable`."""
 
     def change(self, state: LedgerState) -> None:
         """Make `state` the current state. It is not durable yet."""
@@ -86,26 +86,15 @@ class Ledger:
         assert state.ring.position > before.ring.position or state.promised >= before.promised, "nor is a promise"
         if state != before:
             self.now = state
-            self._serial += 1
+            self.serial += 1
 
     def hold(self, reply: T) -> Held[T]:
         """Wrap a `reply` that may be sent only when the current state is durable."""
-        return Held(self, reply, self._serial)
+        return Held(self, reply, self.serial)
 
     def free(self, reply: T) -> Held[T]:
         """Wrap a `reply` that need not wait, because it promises nothing that a crash could undo."""
         return Held(self, reply, 0)
-
-    def taken(self) -> tuple[LedgerState, int]:
-        return self.now, self._serial
-
-    def is_durable(self, serial: int) -> bool:
-        return serial <= self._durable_serial
-
-    def on_saved(self, state: LedgerState, serial: int) -> None:
-        if serial > self._durable_serial:
-            self._durable_serial = serial
-            self.durable = state
 
 
 class Held(Generic[T]):
@@ -126,15 +115,15 @@ class Held(Generic[T]):
 
         This is always the newest state, so a late write cannot overwrite a newer one.
         """
-        if self._ledger.is_durable(self._serial):
+        if self._serial <= self._ledger.durable_serial:
             self._taken_serial = self._serial
             return None
-        self._state, self._taken_serial = self._ledger.taken()
+        self._state, self._taken_serial = self._ledger.now, self._ledger.serial
         return self._state
 
     def saved(self) -> T:
         """Note that the state from `take` is durable, and return the reply."""
         assert self._taken_serial >= self._serial, "the state was not even taken, so it cannot have been saved"
-        if self._state is not None:
-            self._ledger.on_saved(self._state, self._taken_serial)
+        if self._state is not None and self._taken_serial > self._ledger.durable_serial:
+            self._ledger.durable, self._ledger.durable_serial = self._state, self._taken_serial
         return self._reply
