@@ -27,6 +27,7 @@ import msgspec
 
 from quorate.base.limits import REPLICAS_MAX
 from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.transition import Side
 
 ANCHOR_DISTANCE = 32
 """The number of partitions between two anchors. A larger distance saves memory, and makes walks longer."""
@@ -48,7 +49,7 @@ class PreferenceList(msgspec.Struct, frozen=True, gc=False):
 class PreferenceLists:
     """The preference lists of one ring. Each is built on first use, and then cached."""
 
-    def __init__(self, ring: Ring) -> None:
+    def __init__(self, ring: Ring | Side) -> None:
         self._owners = ring.owners
         self._labels = {member.number: (member.host, member.zone) for member in ring.members}
         self._hosts = len({host for host, _ in self._labels.values()})

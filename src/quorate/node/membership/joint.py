@@ -37,7 +37,7 @@ from quorate.dynamo.ring.schemes import (
     placed_like,
     regions_kept,
 )
-from quorate.dynamo.ring.transition import Side, Stage, StagedRing, Transition
+from quorate.dynamo.ring.transition import Stage, StagedRing, Transition
 from quorate.node.membership.regions import ListsTogether, RegionalLists, regions_of
 
 Change = tuple[tuple[int, ...], tuple[int, ...]]
@@ -107,23 +107,12 @@ class JointPlacements:
         self._last_resort: tuple[int, ...] = ()
         self._regions = regions_of(ring)
         self._region = self._regions[0] if region is None else region
-        if transition is None:
-            self._before = self._after = RegionalLists(ring, self._regions)
-        else:
-            self._before = self._after = self._lists(transition.before)
-            if self.moves:
-                self._after = self._lists(transition.after)
-                self._last_resort = (*transition.joining, *transition.leaving)
-
-    def _lists(self, side: Side) -> RegionalLists:
-        """Return the preference lists of one side, built from only that side's members.
-
-        Members of the other side must be left out, or they would fill up a list that has fewer than N replicas.
-        """
-        ring = self.ring
-        return RegionalLists(
-            Ring(ring.cluster_id, ring.version, side.members, side.owners, side.further), self._regions
-        )
+        self._before = self._after = RegionalLists(ring if transition is None else transition.before, self._regions)
+        """The preference lists of each side. Members of the other side are left out, or they would fill up a list that
+        has fewer than N replicas."""
+        if transition is not None and self.moves:
+            self._after = RegionalLists(transition.after, self._regions)
+            self._last_resort = (*transition.joining, *transition.leaving)
 
     def of(self, partition: int, scheme: Scheme) -> JointPlacement:
         made = self._made.get(scheme)

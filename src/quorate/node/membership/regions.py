@@ -32,7 +32,7 @@ from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import ALL, TOGETHER
 from quorate.dynamo.ring.transition import Side, StagedRing
 
-RingT = TypeVar("RingT", Ring, Side)
+RingT = TypeVar("RingT", bound=Ring | Side)
 
 
 def members_by_region(members: Sequence[Member]) -> dict[str, list[Member]]:
@@ -162,7 +162,7 @@ class ListsTogether:
 class RegionalLists:
     """The preference lists of each region on one side of a plan, built on first use."""
 
-    def __init__(self, ring: Ring, regions: Sequence[str]) -> None:
+    def __init__(self, ring: Ring | Side, regions: Sequence[str]) -> None:
         """`regions` comes from `regions_of`, and may include regions that exist only on the other side."""
         self._ring = ring
         self._regions = regions

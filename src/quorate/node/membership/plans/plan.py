@@ -22,6 +22,7 @@ from collections.abc import Mapping, Sequence
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REPLICAS_MAX
@@ -85,7 +86,8 @@ class Plan(msgspec.Struct, frozen=True):
 def plan_join(ring: StagedRing, joiners: Sequence[Member], quorums: Sequence[Quorum]) -> Plan:
     """Plan to add `joiners`, whose numbers must be above `ring.last_number`. Raises `CallerError`."""
     check_steady(ring)
-    _check_newcomers(ring, joiners)
+    for joiner in joiners:
+        _check_newcomer(ring, joiner)
     return _plan(ring, "join", [*ring.members, *joiners], quorums, [])
 
 
@@ -114,7 +116,8 @@ def plan_replace(
     """
     check_steady(ring)
     places = {member.number: index for index, member in enumerate(_members(ring, numbers))}
-    _check_newcomers(ring, newcomers)
+    for newcomer in newcomers:
+        _check_newcomer(ring, newcomer)
     members: list[Member] = []
     for member in ring.members:
         if member.number not in places:
@@ -129,9 +132,7 @@ def plan_weight(ring: StagedRing, numbers: Sequence[int], weight: int, quorums: 
     """Plan to give each of these members the new `weight`. Raises `CallerError`."""
     check_steady(ring)
     changed = _members(ring, numbers)
-    members = [
-        msgspec.structs.replace(member, weight=weight) if member in changed else member for member in ring.members
-    ]
+    members = [replace(member, weight=weight) if member in changed else member for member in ring.members]
     return _plan(ring, "weight", members, quorums, [])
 
 
@@ -143,9 +144,7 @@ def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str
     check_steady(ring)
     changed = _members(ring, numbers)
     members = [
-        msgspec.structs.replace(member, host=host or member.host, zone=zone or member.zone)
-        if member in changed
-        else member
+        replace(member, host=host or member.host, zone=zone or member.zone) if member in changed else member
         for member in ring.members
     ]
     if members == ring.members:
@@ -167,7 +166,7 @@ def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quor
         raise CallerError(f"a region's name has 1 to {MEMBER_TEXT_CHARACTERS_MAX} printable characters, and no comma")
     if name in known:
         raise CallerError(f"a region is called '{name}' already")
-    members = [msgspec.structs.replace(one, region=name) if one.region == region else one for one in ring.members]
+    members = [replace(one, region=name) if one.region == region else one for one in ring.members]
     return _plan(ring, "relocate", members, quorums, [])
 
 
@@ -180,17 +179,14 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
     """
     if not lost:
         raise CallerError("name the members that are lost for good")
-    known = {member.number: True for member in ring.members}
-    if any(number not in known for number in lost):
-        raise CallerError(f"no member has the number {next(number for number in lost if number not in known)}")
-    steady, given_up = ring, list(lost)
+    steady, given_up = ring, [member.number for member in _members(ring, lost)]
     if ring.transition is not None:
         given_up += ring.transition.stopped
         read = ring.transition.before if ring.transition.reads_before else ring.transition.after
         # End the running plan without raising the version. `paxos.voting_rights` relies on a forced ring being exactly
         # `FORCED_VERSIONS` above the ring that it replaces.
         owing = [*ring.transition.leaving, *ring.transition.joining]
-        steady = msgspec.structs.replace(steady_ring(ring, read, owing), version=ring.version)
+        steady = replace(steady_ring(ring, read, owing), version=ring.version)
     survivors = [member for member in steady.members if member.number not in given_up]
     if not survivors:
         raise CallerError("all members would be lost: name only those that will never come back")
@@ -217,7 +213,7 @@ def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
     placements = JointPlacements(joint)
     if staged or any(placements.changes(n) for n in range(1, min(REPLICAS_MAX, len(joint.members)) + 1)):
         return joint
-    return msgspec.structs.replace(steady_ring(ring, plan.after), last_number=joint.last_number)
+    return replace(steady_ring(ring, plan.after), last_number=joint.last_number)
 
 
 def _plan(ring: StagedRing, kind: Kind, members: list[Member], quorums: Sequence[Quorum], stopped: list[int]) -> Plan:
@@ -286,19 +282,10 @@ def fewest_moves(held: Mapping[int, int], members: Sequence[Member], partitions:
 def _members(ring: StagedRing, numbers: Sequence[int]) -> list[Member]:
     """Return the members with these numbers. Raises `CallerError` for an unknown one."""
     assert numbers, "a plan is about somebody"
-    found = []
-    for number in numbers:
-        try:
-            found.append(ring.member(number))
-        except KeyError:
-            raise CallerError(f"no member has the number {number}") from None
-    return found
-
-
-def _check_newcomers(ring: StagedRing, newcomers: Sequence[Member]) -> None:
-    assert newcomers, "a plan is about somebody"
-    for newcomer in newcomers:
-        _check_newcomer(ring, newcomer)
+    try:
+        return [ring.member(number) for number in numbers]
+    except KeyError as unknown:
+        raise CallerError(f"no member has the number {unknown}") from None
 
 
 def _check_newcomer(ring: StagedRing, newcomer: Member) -> None:

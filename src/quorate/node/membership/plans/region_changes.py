@@ -10,7 +10,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties, Buck
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import Side
 from quorate.node.membership.metadata import ClusterMetadata
-from quorate.node.membership.plans.losses import bucket_argument
+from quorate.node.membership.plans.losses import bucket_argument, listed, shown_bucket
 from quorate.node.membership.regions import (
     RegionalLists,
     bits_of,
@@ -68,7 +68,7 @@ def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stoppe
         return
     name, properties, regions = lost[0]
     staying = members_by_region(after.members)
-    text = f"only {' and '.join(map(shown_region, regions))} keeps {_named([kept[0] for kept in lost])}"
+    text = f"only {' and '.join(map(shown_region, regions))} keeps {_named(lost)}"
     target, room = max(staying.items(), key=lambda found: len(found[1]))
     n = properties.n
     if len(room) < n:
@@ -86,17 +86,12 @@ def _lost(present: ClusterMetadata, after: Side, table: BucketTable) -> list[Kep
     staying = members_by_region(after.members)
     if all(region in staying for region in members_by_region(present.ring.members)):
         return []
-    return [
-        kept
-        for kept in _kept(present.ring, table, with_copies=True)
-        if not any(region in staying for region in kept[2])
-    ]
+    return [kept for kept in _kept(present.ring, table, with_copies=True) if staying.keys().isdisjoint(kept[2])]
 
 
-def _named(lost: list[bytes]) -> str:
-    names = ["buckets with the defaults" if one == DEFAULTS else f"bucket '{_text(one)}'" for one in lost]
-    more = f" and {len(names) - BUCKETS_NAMED_MAX} more" if len(names) > BUCKETS_NAMED_MAX else ""
-    return f"{', '.join(names[:BUCKETS_NAMED_MAX])}{more}"
+def _named(lost: list[Kept]) -> str:
+    more = f" and {len(lost) - BUCKETS_NAMED_MAX} more" if len(lost) > BUCKETS_NAMED_MAX else ""
+    return listed([name for name, _, _ in lost[:BUCKETS_NAMED_MAX]]) + more
 
 
 def check_unnamed(region: str, table: BucketTable) -> None:
@@ -111,7 +106,7 @@ def check_unnamed(region: str, table: BucketTable) -> None:
 
 def buckets_elsewhere(ring: Ring, table: BucketTable, region: str) -> list[str]:
     """Return the names of the buckets that `region` does not store."""
-    return [_text(name) or "the defaults" for name, _, regions in _kept(ring, table) if region not in regions]
+    return [shown_bucket(name) or "the defaults" for name, _, regions in _kept(ring, table) if region not in regions]
 
 
 def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> list[str]:
@@ -120,8 +115,7 @@ def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> l
     before, then = members_by_region(ring.members), members_by_region(after.members)
     n = table.properties(DEFAULTS).n
     serving = shown_region(RegionalLists(ring, [*before]).keeping(n)[0])
-    later = Ring(ring.cluster_id, ring.version + 1, after.members, after.owners, after.further)
-    keeping = RegionalLists(later, [*then]).keeping(n)
+    keeping = RegionalLists(after, [*then]).keeping(n)
     found = []
     for region, members in then.items():
         name = shown_region(region)
@@ -141,7 +135,7 @@ def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> l
         staying = " and ".join(map(shown_region, then))
         lost = _lost(present, after, table)
         if lost:
-            found.append(f"Only {gone} had the data of {_named([kept[0] for kept in lost])}. It is lost")
+            found.append(f"Only {gone} had the data of {_named(lost)}. It is lost")
         data = "All other data" if lost else "All data"
         found.append(
             f"{data} stays in {staying}. Connect the clients in {gone} to another region before the nodes there stop"
@@ -160,7 +154,3 @@ def _kept(ring: Ring, table: BucketTable, with_copies: bool = False) -> Iterator
         n, bits = properties.n, bits_of(properties, regions)
         copied = with_copies and properties.serialised and not properties.regions
         yield name, properties, [*lists.keeping(n, bits), *(lists.copying(n, bits) if copied else [])]
-
-
-def _text(name: bytes) -> str:
-    return name.decode(errors="backslashreplace")

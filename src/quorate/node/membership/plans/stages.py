@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-import msgspec
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Departed, Member
@@ -35,10 +35,12 @@ def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> S
     version = ring.version + 1
     before = side_of(ring)
     transition = Transition(plan, Stage.READ_OLD, version, version, before, after, list(stopped))
-    return msgspec.structs.replace(
+    # A member of both sides keeps its place in the list, and gets its entry in `after`.
+    members = {member.number: member for member in [*before.members, *after.members]}
+    return replace(
         ring,
         version=version,
-        members=_everybody(before.members, after.members),
+        members=list(members.values()),
         transition=transition,
         last_number=max(ring.last_number, *(member.number for member in after.members)),
     )
@@ -50,7 +52,7 @@ def connecting(ring: StagedRing) -> StagedRing:
     transition = ring.transition
     if transition is None or not transition.joining:
         return ring
-    return msgspec.structs.replace(ring, transition=msgspec.structs.replace(transition, stage=Stage.CONNECT))
+    return replace(ring, transition=replace(transition, stage=Stage.CONNECT))
 
 
 def next_stage(ring: StagedRing, away: Collection[int] = (), wall_ms: int = LONG_AGO_MS) -> StagedRing:
@@ -62,14 +64,12 @@ def next_stage(ring: StagedRing, away: Collection[int] = (), wall_ms: int = LONG
     assert transition is not None, "a steady ring has no next stage"
     version = ring.version + 1
     if transition.stage == Stage.CONNECT:
-        both_written = msgspec.structs.replace(transition, stage=Stage.READ_OLD, began=version, since=version)
-        return msgspec.structs.replace(ring, version=version, transition=both_written)
+        both_written = replace(transition, stage=Stage.READ_OLD, began=version, since=version)
+        return replace(ring, version=version, transition=both_written)
     if transition.stage == Stage.READ_OLD:
-        moved_on = msgspec.structs.replace(transition, stage=Stage.READ_NEW, since=version)
+        moved_on = replace(transition, stage=Stage.READ_NEW, since=version)
         after = transition.after
-        return msgspec.structs.replace(
-            ring, version=version, owners=after.owners, further=after.further, transition=moved_on
-        )
+        return replace(ring, version=version, owners=after.owners, further=after.further, transition=moved_on)
     return steady_ring(ring, transition.after, away, wall_ms)
 
 
@@ -105,7 +105,7 @@ def steady_ring(ring: StagedRing, side: Side, away: Collection[int] = (), wall_m
         for member in _writable(ring)
         if member.number not in staying
     ]
-    return msgspec.structs.replace(
+    return replace(
         ring,
         version=ring.version + 1,
         members=side.members,
@@ -122,8 +122,8 @@ def forced(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> 
     joint = begin(ring, plan, after, stopped)
     assert joint.transition is not None
     version = ring.version + FORCED_VERSIONS
-    transition = msgspec.structs.replace(joint.transition, began=version, since=version)
-    return msgspec.structs.replace(joint, version=version, transition=transition)
+    transition = replace(joint.transition, began=version, since=version)
+    return replace(joint, version=version, transition=transition)
 
 
 def move_member(ring: StagedRing, member: Member) -> StagedRing:
@@ -145,18 +145,18 @@ def move_member(ring: StagedRing, member: Member) -> StagedRing:
         raise CallerError(f"another member is called '{member.name}'; choose a name that is free")
     if known == member:
         raise CallerError(f"'{known.name}' has this name and these addresses already")
-    changed = msgspec.structs.replace(ring, version=ring.version + 1, members=_moved(ring.members, member))
+    changed = replace(ring, version=ring.version + 1, members=_moved(ring.members, member))
     transition = ring.transition
     if transition is None:
         return changed
-    before = msgspec.structs.replace(transition.before, members=_moved(transition.before.members, member))
-    after = msgspec.structs.replace(transition.after, members=_moved(transition.after.members, member))
-    return msgspec.structs.replace(changed, transition=msgspec.structs.replace(transition, before=before, after=after))
+    before = replace(transition.before, members=_moved(transition.before.members, member))
+    after = replace(transition.after, members=_moved(transition.after.members, member))
+    return replace(changed, transition=replace(transition, before=before, after=after))
 
 
 def _moved(members: Sequence[Member], moved: Member) -> list[Member]:
     """Return `members` with one entry replaced by `moved`. The entry keeps its weight, which a plan may be changing."""
-    return [msgspec.structs.replace(moved, weight=one.weight) if one.number == moved.number else one for one in members]
+    return [replace(moved, weight=one.weight) if one.number == moved.number else one for one in members]
 
 
 def _writable(ring: StagedRing) -> list[Member]:
@@ -165,10 +165,3 @@ def _writable(ring: StagedRing) -> list[Member]:
     if transition is not None and transition.stage == Stage.CONNECT:
         return transition.before.members
     return ring.members
-
-
-def _everybody(before: Sequence[Member], after: Sequence[Member]) -> list[Member]:
-    """Return the members of both sides. For a member on both, use its entry in `after`."""
-    found = {member.number: member for member in before}
-    found.update({member.number: member for member in after})
-    return list(found.values())

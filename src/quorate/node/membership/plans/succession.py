@@ -230,8 +230,4 @@ def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
 def _differ(one: ClusterMetadata, other: ClusterMetadata) -> bool:
     """True if any bucket's quorum differs between the two metadata, which must have the same ring."""
     mine, theirs = one.quorums(), other.quorums()
-    return any(_quorum(mine, name) != _quorum(theirs, name) for name in {**mine, **theirs})
-
-
-def _quorum(quorums_of: dict[bytes, Quorum], name: bytes) -> Quorum:
-    return quorums_of.get(name, quorums_of[DEFAULTS])
+    return any(mine.get(name, mine[DEFAULTS]) != theirs.get(name, theirs[DEFAULTS]) for name in {**mine, **theirs})
