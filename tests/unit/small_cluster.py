@@ -17,7 +17,7 @@ from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
-from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_for, table_with
+from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_for
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
@@ -33,6 +33,7 @@ from quorate.node.node import Node
 from quorate.node.requests import PutRequest
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.storage.envelope import unpack
+from quorate_testing.sim.cluster import table_with
 from tests.unit.small_machine import DictEngine, Ports, World
 
 _wire = msgspec.msgpack.Encoder()

@@ -475,7 +475,6 @@ class Node:
         self.recovery = Recovery(node, consensus.lock_table, self.backup_pause)
         self.snapshots = SnapshotService(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish
-        self.ring_service.conversion.late_attempts = self.coordinator.late_attempts
         self._make_bucket_epochs()
         self._make_indexes()
 

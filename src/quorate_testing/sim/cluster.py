@@ -9,6 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import cached_property
 
+from msgspec import UNSET
+from msgspec.structs import asdict
+
 from quorate.base.errors import StorageError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
@@ -16,7 +19,7 @@ from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, table_with
+from quorate.dynamo.ring.buckets import EACH, BucketProperties, BucketSettings, BucketTable
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.versions.record import Context, VersionVector, decode_record
 from quorate.node.membership.metadata import ClusterMetadata, to_value
@@ -512,3 +515,12 @@ def add_counts(sums: dict[str, int], counts: Mapping[str, int]) -> None:
 def counters_of(node: Node) -> dict[str, int]:
     """Event → how often this incarnation of a node has counted it."""
     return node.ports.counters
+
+
+def table_with(defaults: BucketProperties) -> BucketTable:
+    """Return a table whose defaults are explicitly set to `defaults`."""
+    settings = {name: value for name, value in asdict(defaults).items() if value is not UNSET}
+    settings.pop("pinned_to", None)
+    if settings.pop("every_region", False):
+        settings["w"] = EACH
+    return BucketTable(defaults=BucketSettings(**settings))

@@ -313,15 +313,6 @@ def default_properties(hosts: int) -> BucketProperties:
     return BucketTable(copies_for(hosts)).properties(DEFAULTS)
 
 
-def table_with(defaults: BucketProperties) -> BucketTable:
-    """Return a table whose defaults are explicitly set to `defaults`."""
-    settings = {name: value for name, value in msgspec.structs.asdict(defaults).items() if value is not UNSET}
-    settings.pop("pinned_to", None)
-    if settings.pop("every_region", False):
-        settings["w"] = EACH
-    return BucketTable(defaults=BucketSettings(**settings))
-
-
 def _region_list(text: str) -> str:
     """Normalise a comma-separated list of regions, removing spaces and duplicates. Raises `CallerError`."""
     names = list(dict.fromkeys(part.strip() for part in text.split(",")))

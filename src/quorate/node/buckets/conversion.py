@@ -44,7 +44,6 @@ from quorate.node.pages.replica.store import PageStore
 from quorate.node.pages.selections import LongSelection
 from quorate.node.repair.streamer import Chunk, Copy, Pace, Range, RangeStreamer, range_of
 from quorate.node.retries.deduplication import attempts_in_doubt
-from quorate.node.retries.late_attempts import LateAttempts
 from quorate.node.tombstones.messages import HoldsReply
 from quorate.node.transactions.intent_types import Pending
 
@@ -71,8 +70,6 @@ class Conversion(Component):
         """Identifies the running conversion by the ring that began it. A walk stops when this value changes."""
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
         """Finishes the open transactions on a key. The node sets this to `Recovery.finish`."""
-        self.late_attempts: LateAttempts
-        """Checks whether a retried write was overwritten before it arrived. The node sets this."""
 
     def on_ring(self) -> None:
         """Call this with each new ring. It begins a walk if the ring has a conversion that this node has not yet worked
@@ -241,7 +238,7 @@ class Conversion(Component):
         if whole is None or self._rank != rank:
             return False
         try:
-            record, is_certain = await self.late_attempts.settled(key, decode_record(whole))
+            record, is_certain = await self._node.late_attempts.settled(key, decode_record(whole))
         except StorageError:
             return False
         may_write = is_certain and self._rank == rank

@@ -32,7 +32,6 @@ from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.versions.record import Context
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.component import Component
-from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import takes_data
@@ -72,9 +71,6 @@ def _begins_a_write(put: PutRequest) -> bool:
 
 class LiveBuckets(Component):
     """Translates the bucket of each request into its live epoch, and restarts requests whose epoch is retired."""
-
-    def __init__(self, node: NodeContext) -> None:
-        super().__init__(node)
 
     def of_get(self, request: GetRequest) -> GetRequest:
         stored = self._view.bucket_epochs.read_as(request.bucket)

@@ -31,7 +31,7 @@ class HeldKeys(Component):
         node.peers.dispatch.register({HoldsAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply})
 
     def on_holds_ask(self, member: int, message: HoldsAsk, age_ms: float) -> None:
-        """Raises `PeerError` if the request has too many entries or a malformed key."""
+        """Raises `PeerError` if the request has too many entries."""
         if len(message.entries) > HOLDS_ENTRIES_MAX:
             raise PeerError(f"a peer asked about {len(message.entries)} keys at once; {HOLDS_ENTRIES_MAX} are allowed")
         if message.remaining_ms <= age_ms:
@@ -69,10 +69,7 @@ class HeldKeys(Component):
 
     def _holds(self, key: bytes, digest: int) -> bool:
         try:
-            placement = self._view.placement_of(key)
             stored = self._storage.records.read_written(key, remember=False)
-        except IndexError as error:
-            raise PeerError("a peer asked about a malformed key") from error
         except DamagedRecord:
             return False
-        return placement.stores and stored is not None and stored[0] == digest
+        return self._view.placement_of(key).stores and stored is not None and stored[0] == digest

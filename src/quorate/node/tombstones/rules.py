@@ -85,10 +85,7 @@ def collectable(record: Record, horizon_ms: int) -> bool:
         return collected(record, horizon_ms) is not record
     if len(record.siblings) == 1:
         return dead_since_ms(record.siblings[0]) < horizon_ms
-    for since_ms in _dead_since_each(record.siblings):
-        if since_ms < horizon_ms:
-            return True
-    return not record.siblings and horizon_ms > 0
+    return min(_dead_since_each(record.siblings), default=0) < horizon_ms
 
 
 def _dead_since_each(siblings: list[Sibling]) -> list[int]:

@@ -11,8 +11,8 @@ from quorate.dynamo.ring.buckets import (
     BucketSettings,
     BucketTable,
     default_properties,
-    table_with,
 )
+from quorate_testing.sim.cluster import table_with
 
 
 def quorum(table: BucketTable, bucket: bytes) -> tuple[int, int, int]:
