@@ -134,7 +134,7 @@ def test_whatever_happens_all_agree_in_the_end_and_no_table_ever_goes_back(
 
     def no_table_went_back() -> None:
         for owner, gossip in cluster.nodes.items():
-            for number, state in gossip.states().items():
+            for number, state in gossip.table.states().items():
                 before, incarnation = seen.get((owner, number), (key_of(state), gossip))
                 assert incarnation is not gossip or key_of(state) >= before
                 seen[owner, number] = key_of(state), gossip
@@ -198,13 +198,13 @@ def test_garbage_finds_no_room_and_breaks_nothing(messages: list[GossipSyn | Gos
         except PeerError:
             continue
         assert heard.answer is None or len(msgspec.msgpack.encode(heard.answer)) < 2_000
-    assert set(gossip.states()) <= set(EVERYONE)
+    assert set(gossip.table.states()) <= set(EVERYONE)
     assert gossip.ring == RING and gossip.own.facts == facts(1)
     cluster = GossipCluster(2)
     cluster.nodes = {1: gossip, 2: peer}
     for _ in range(2):
-        cluster.converse(2, 1, GossipSyn(RING, peer.sums))
-    assert gossip.states() == peer.states()
+        cluster.converse(2, 1, GossipSyn(RING, peer.table.sums))
+    assert gossip.table.states() == peer.table.states()
 
 
 @examples(50)
@@ -215,4 +215,4 @@ def test_a_damaged_state_is_read_as_some_state_or_not_at_all(junk: bytes, place:
     gossip = node(1, EVERYONE)
     heard = gossip.receive(GossipStates(RING, [junk, bytes(damaged)], []))
     assert len(heard.changed) + heard.ignored + heard.refuted >= 1
-    assert set(gossip.states()) <= set(EVERYONE)
+    assert set(gossip.table.states()) <= set(EVERYONE)

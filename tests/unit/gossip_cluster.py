@@ -85,7 +85,7 @@ class GossipCluster:
         """Does every node know the present state of every member?"""
         present = {number: gossip.own for number, gossip in self.nodes.items()}
         return all(
-            gossip.states() == {number: present[number] for number in sorted(self.rings[gossip.ring])}
+            gossip.table.states() == {number: present[number] for number in sorted(self.rings[gossip.ring])}
             for gossip in self.nodes.values()
         )
 

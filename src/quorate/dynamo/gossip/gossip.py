@@ -280,31 +280,20 @@ class Gossip:
         self.ring: RingRank = (0, 0)
         self._peers: list[int] = []
         self._is_member = False
-        self._table = StateTable()
+        self.table = StateTable()
         self._sent_last = 0
         """The member whose state was sent last. The next message continues after it."""
-
-    @property
-    def sums(self) -> bytes:
-        return self._table.sums
-
-    def state(self, member: int) -> MemberState | None:
-        return self._table.state(member)
-
-    def states(self) -> dict[int, MemberState]:
-        """Return the known states by member number, including this node's own."""
-        return self._table.states()
 
     def set_ring(self, rank: RingRank, members: Mapping[int, str]) -> None:
         """Switch to the ring at version `rank`, with these members (UUIDs by number). An older ring is ignored."""
         if rank < self.ring:
             return
         self.ring = rank
-        self._table.set_members(members)
-        self._is_member = self._table.welcomes(self.own)
+        self.table.set_members(members)
+        self._is_member = self.table.welcomes(self.own)
         self._peers = [number for number in sorted(members) if number != self.own.number]
         if self._is_member:
-            self._table.take(self._own_encoded, self.own)
+            self.table.take(self._own_encoded, self.own)
 
     def announce(self, facts: MemberFacts) -> bool:
         """Publish `facts` about this node. Returns False if they are unchanged. Raises `CallerError` if too long."""
@@ -320,7 +309,7 @@ class Gossip:
         self._own_encoded = encode_state(own)
         self.own = own
         if self._is_member:
-            taken = self._table.take(self._own_encoded, own)
+            taken = self.table.take(self._own_encoded, own)
             assert taken, "a member's own state only ever rises"
 
     def round(self, rng: Rng, down: Container[int] = ()) -> tuple[int, GossipSyn] | None:
@@ -331,7 +320,7 @@ class Gossip:
         peers = [number for number in self._peers if number not in down]
         if not peers or not self._is_member:
             return None
-        return peers[rng.below(len(peers))], GossipSyn(self.ring, self.sums)
+        return peers[rng.below(len(peers))], GossipSyn(self.ring, self.table.sums)
 
     def receive(self, message: GossipMessage, generation_max: int = GENERATION_MAX) -> Heard:
         """Handle a message. Raises `PeerError` if it is larger than any node would send.
@@ -348,16 +337,16 @@ class Gossip:
     def _answer_syn(self, syn: GossipSyn) -> GossipDigest | None:
         if len(syn.sums) != _SUMS.size:
             raise PeerError(f"a gossip syn has {len(syn.sums)} bytes of sums where {_SUMS.size} belong")
-        groups = self._table.differing(syn.sums)
+        groups = self.table.differing(syn.sums)
         if groups == 0 and syn.ring >= self.ring:
             return None
-        return GossipDigest(self.ring, groups, self._table.digest(groups))
+        return GossipDigest(self.ring, groups, self.table.digest(groups))
 
     def _answer_digest(self, digest: GossipDigest) -> GossipStates | None:
         size = len(digest.entries)
         if size % DIGEST_ENTRY.size or size > MEMBERS_MAX * DIGEST_ENTRY.size:
             raise PeerError(f"a gossip digest of {size} bytes is not a list of at most {MEMBERS_MAX} entries")
-        newer, wanted = self._table.compare(digest.groups, digest.entries)
+        newer, wanted = self.table.compare(digest.groups, digest.entries)
         return GossipStates(self.ring, self._page(newer), wanted) if newer or wanted else None
 
     def _page(self, numbers: Sequence[int]) -> list[bytes]:
@@ -368,7 +357,7 @@ class Gossip:
         states: list[bytes] = []
         room = STATES_BYTES_MAX
         after = [number for number in numbers if number > self._sent_last]
-        for number, encoded in self._table.encoded([*after, *numbers[: len(numbers) - len(after)]]):
+        for number, encoded in self.table.encoded([*after, *numbers[: len(numbers) - len(after)]]):
             room -= len(encoded)
             if room < 0:
                 break
@@ -385,11 +374,11 @@ class Gossip:
         refuted, ignored = False, 0
         for encoded in message.states:
             state = decode_state(encoded)
-            if state is None or state.generation > generation_max or not self._table.welcomes(state):
+            if state is None or state.generation > generation_max or not self.table.welcomes(state):
                 ignored += 1
             elif state.number == self.own.number:
                 refuted = self._refute(encoded, state) or refuted
-            elif self._table.take(encoded, state):
+            elif self.table.take(encoded, state):
                 changed.append(state.number)
         wanted = self._page(sorted({*message.wanted, *([self.own.number] if refuted else [])}))
         answer = GossipStates(self.ring, wanted, []) if wanted else None

@@ -92,7 +92,7 @@ class GossipRounds:
         """Return the latest facts that this node has about `member`, or None if it has none."""
         if member == self._ports.number:
             return self._facts()
-        state = self._gossip.state(member)
+        state = self._gossip.table.state(member)
         return None if state is None else state.facts
 
     def _facts(self) -> MemberFacts:

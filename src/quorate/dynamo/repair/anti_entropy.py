@@ -83,10 +83,10 @@ class AntiEntropy:
         """Create an `Exchange` with these arguments, without starting it. `exchange_with` runs it."""
         return Exchange(self._parts, peer, on_compared, self._needs_transfer, bucket, wanted, periodic)
 
-    async def exchange_with(self, peer: int, exchange: Exchange) -> ExchangeFigures:
+    async def exchange_with(self, exchange: Exchange) -> ExchangeFigures:
         """Run an exchange and count its results. No other may be running."""
         assert self._exchange is None, "one exchange at a time"
-        self._exchange = exchange
+        self._exchange, peer = exchange, exchange.peer
         self._damage.on_exchange()
         self._count += 1
         self._last_with[peer] = self._count
@@ -159,8 +159,7 @@ class AntiEntropy:
         if is_needed and is_idle and now_ms >= self._due_ms and (peers := self._partners()):
             # Set the next time now, because `_ended` does not run if the exchange raises.
             self._due_ms = now_ms + (interval_ms or UNREADY_DELAY_MS)
-            exchange = self._next_exchange(peers)
-            run(self.exchange_with(exchange.peer, exchange), self._ended)
+            run(self.exchange_with(self._next_exchange(peers)), self._ended)
 
     def _next_exchange(self, peers: list[int]) -> Exchange:
         return self.exchange(peers[0], self.note, periodic=True)

@@ -95,9 +95,9 @@ class NodeAntiEntropy(AntiEntropy):
 
     # --- the history ---
 
-    async def exchange_with(self, peer: int, exchange: Exchange) -> ExchangeFigures:
+    async def exchange_with(self, exchange: Exchange) -> ExchangeFigures:
         self._loads_epoch = self._loads.epoch
-        figures = await super().exchange_with(peer, exchange)
+        figures = await super().exchange_with(exchange)
         self._last_ended_because = figures.ended_because
         return figures
 

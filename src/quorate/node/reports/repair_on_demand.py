@@ -129,7 +129,7 @@ class Repair(Component):
             exchange = self._anti_entropy.exchange(member, self._note, stored)
             received, sent = peer["received"], peer["sent"]
             self._show(peer, exchange.figures, received, sent)
-            figures = await self._anti_entropy.exchange_with(member, exchange)
+            figures = await self._anti_entropy.exchange_with(exchange)
             self._show(peer, figures, received, sent)
             if figures.complete:
                 peer["state"] = "done"

@@ -46,9 +46,13 @@ def said(number: int, generation: int, sequence: int = 0, software: str = "0.1.0
 
 def test_both_sides_of_a_conversation_learn() -> None:
     cluster = GossipCluster(2)
-    syn = GossipSyn(RING, cluster.nodes[1].sums)
+    syn = GossipSyn(RING, cluster.nodes[1].table.sums)
     assert cluster.converse(1, 2, syn) == 4
-    assert cluster.nodes[1].states() == cluster.nodes[2].states() == {1: cluster.nodes[1].own, 2: cluster.nodes[2].own}
+    assert (
+        cluster.nodes[1].table.states()
+        == cluster.nodes[2].table.states()
+        == {1: cluster.nodes[1].own, 2: cluster.nodes[2].own}
+    )
 
 
 def test_equal_tables_end_with_the_syn() -> None:
@@ -98,7 +102,7 @@ def test_states_and_rings_reach_all_in_logarithmically_many_rounds(
         gossip, rank = cluster.nodes[number], (0, 2 + attempt)
         gossip.announce(replace(gossip.own.facts, confirmed=rank))
         own = gossip.own
-        cluster.rounds_until(lambda other: other.state(number) == own, limit)  # noqa: B023
+        cluster.rounds_until(lambda other: other.table.state(number) == own, limit)  # noqa: B023
         cluster.rings[rank] = cluster.rings[RING]
         gossip.set_ring(rank, cluster.rings[rank])
         cluster.rounds_until(lambda other: other.ring == rank, limit)  # noqa: B023
@@ -140,9 +144,9 @@ def test_states_that_fill_many_messages_arrive_page_by_page() -> None:
     cluster = GossipCluster(2)
     cluster.nodes = {1: full, 2: empty}
     conversations = 0
-    while empty.states() != full.states():
+    while empty.table.states() != full.table.states():
         conversations += 1
-        cluster.converse(2, 1, GossipSyn(RING, empty.sums))
+        cluster.converse(2, 1, GossipSyn(RING, empty.table.sums))
         assert conversations < 10
     assert conversations > 3
     assert cluster.largest_bytes < STATES_BYTES_MAX + 4 * size
@@ -179,7 +183,7 @@ def test_a_restarted_nodes_state_wins_though_its_clock_went_back() -> None:
     generation = next_generation(old.own.generation, wall_ms=17)
     cluster.nodes[1] = node(1, cluster.rings[RING], generation, software="0.2.0")
     cluster.rounds_until_agreed()
-    state = cluster.nodes[3].state(1)
+    state = cluster.nodes[3].table.state(1)
     assert state is not None and state.facts.software == "0.2.0"
     assert cluster.nodes[1].own.generation == 1_001, "it had nothing to refute"
 
@@ -206,7 +210,7 @@ def test_a_wiped_node_with_its_clock_back_goes_above_its_earlier_incarnation() -
     fresh = cluster.nodes[1] = node(1, cluster.rings[RING], next_generation(0, wall_ms=5))
     cluster.rounds_until_agreed()
     assert fresh.own.generation == 1_001
-    state = cluster.nodes[2].state(1)
+    state = cluster.nodes[2].table.state(1)
     assert state is not None and state.facts.bootstrapped == (0, 0), "nobody believes the earlier incarnation any more"
 
 
@@ -226,14 +230,14 @@ def test_another_state_of_the_same_version_is_refuted_or_settled_the_same_way_ev
     first, second = node(1, everyone), node(2, everyone)
     tell(first, one, other)
     tell(second, other, one)
-    assert first.state(3) == second.state(3) == other
+    assert first.table.state(3) == second.table.state(3) == other
     cluster = GossipCluster(3)
     cluster.nodes = {1: node(1, everyone), 2: node(2, everyone)}
     tell(cluster.nodes[1], one)
     tell(cluster.nodes[2], other)
     for _ in range(2):
         cluster.round()
-    assert cluster.nodes[1].state(3) == cluster.nodes[2].state(3) == other
+    assert cluster.nodes[1].table.state(3) == cluster.nodes[2].table.state(3) == other
     assert node(1, PAIR).receive(GossipStates(RING, [encode_state(said(1, 1_000, software="0.1.1"))], [])).refuted
 
 
@@ -259,18 +263,18 @@ def test_a_removed_member_is_dropped_with_the_ring_and_does_not_come_back() -> N
     cluster.rings[0, 2] = members(1, 2, 3)
     cluster.nodes[1].set_ring((0, 2), cluster.rings[0, 2])
     del cluster.nodes[4]
-    assert 4 not in cluster.nodes[1].states()
+    assert 4 not in cluster.nodes[1].table.states()
     heard = cluster.nodes[1].receive(GossipStates(RING, [encode_state(said(4, 99_999))], []))
     assert (heard.changed, heard.ignored) == ((), 1)
     cluster.rounds_until(lambda gossip: gossip.ring == (0, 2))
     cluster.rounds_until_agreed()
-    assert all(list(gossip.states()) == [1, 2, 3] for gossip in cluster.nodes.values())
+    assert all(list(gossip.table.states()) == [1, 2, 3] for gossip in cluster.nodes.values())
     late = GossipCluster(3)
     late.rings, late.nodes[1] = cluster.rings, cluster.nodes[1]
     for gossip in (late.nodes[2], late.nodes[3]):
         gossip.set_ring((0, 2), late.rings[0, 2])
     late.rounds_until_agreed()
-    assert late.converse(1, 2, GossipSyn((0, 2), late.nodes[1].sums)) == 1, "nothing of it is left in the sums"
+    assert late.converse(1, 2, GossipSyn((0, 2), late.nodes[1].table.sums)) == 1, "nothing of it is left in the sums"
 
 
 def test_states_of_strangers_are_not_taken_in() -> None:
@@ -278,7 +282,7 @@ def test_states_of_strangers_are_not_taken_in() -> None:
     impostor = MemberState(2, uuid(77), 99, 0, facts(2))
     heard = gossip.receive(GossipStates(RING, [encode_state(said(3, 5)), encode_state(impostor)], []))
     assert (heard.changed, heard.ignored) == ((), 2)
-    assert list(gossip.states()) == [1]
+    assert list(gossip.table.states()) == [1]
     digest = GossipDigest(RING, 1 << 3, DIGEST_ENTRY.pack(3, 5, 0, 0))
     assert gossip.receive(digest).answer is None, "and nobody is asked for them"
 
@@ -287,7 +291,7 @@ def test_a_number_under_another_identity_loses_its_state() -> None:
     gossip = node(1, PAIR)
     tell(gossip, said(2, 5))
     gossip.set_ring((1, 1), {1: uuid(1), 2: uuid(88)})
-    assert gossip.state(2) is None
+    assert gossip.table.state(2) is None
 
 
 def test_an_older_ring_is_ignored_and_a_forced_one_is_newer_than_any_other() -> None:
@@ -305,7 +309,7 @@ def test_a_joiner_is_heard_once_the_ring_holds_it() -> None:
     cluster.rings[0, 2] = members(1, 2, 3, 4)
     cluster.nodes[4] = node(4, cluster.rings[0, 2])
     cluster.nodes[2].set_ring((0, 2), cluster.rings[0, 2])
-    cluster.rounds_until(lambda gossip: gossip.ring == (0, 2) and gossip.state(4) == cluster.nodes[4].own)
+    cluster.rounds_until(lambda gossip: gossip.ring == (0, 2) and gossip.table.state(4) == cluster.nodes[4].own)
 
 
 def test_equal_tables_still_tell_of_a_newer_ring() -> None:
@@ -313,10 +317,10 @@ def test_equal_tables_still_tell_of_a_newer_ring() -> None:
     tell(ahead, behind.own)
     tell(behind, ahead.own)
     ahead.set_ring((0, 2), PAIR)
-    heard = ahead.receive(GossipSyn(RING, behind.sums))
+    heard = ahead.receive(GossipSyn(RING, behind.table.sums))
     assert heard.answer == GossipDigest((0, 2), 0, b"")
     assert behind.receive(heard.answer) == Heard(ring_newer=True)
-    heard = behind.receive(GossipSyn((0, 2), ahead.sums))
+    heard = behind.receive(GossipSyn((0, 2), ahead.table.sums))
     assert heard.ring_newer and heard.answer is None
 
 
@@ -336,7 +340,7 @@ def test_an_older_program_relays_what_it_does_not_know() -> None:
     end.receive(answer)
     tell(relay, end.own)
     tell(end, relay.own)
-    assert relay.sums == end.sums
+    assert relay.table.sums == end.table.sums
 
 
 @pytest.mark.parametrize(
