@@ -18,20 +18,22 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from quorate.base.errors import CallerError
+from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
-from quorate.base.keyspace import check_bucket_name
+from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
+from quorate.dynamo.gossip.answers import answers, numbered
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
-from quorate.net.waits import Wait, pause
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, pause, together
 from quorate.node.buckets.bucket_epochs import UNUSED
-from quorate.node.buckets.bucket_survey import Survey, survey
 from quorate.node.buckets.table_names import is_for_tables
 from quorate.node.component import Component, Reply, run_command
 from quorate.node.context import NodeContext
+from quorate.node.listing.messages import SCAN_PARTITIONS_MAX, Scan, ScannedPartition, ScanPosition
 from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.confirmation import known_everywhere, members_behind
@@ -46,6 +48,7 @@ from quorate.node.membership.plans.succession import (
     with_changes,
 )
 from quorate.node.membership.regions import nodes_of_largest, regions_of
+from quorate.node.reports.inspection import status_reports
 from quorate.node.store import Admin
 from quorate.node.transactions.partial_transactions import moves_any
 from quorate.node.transactions.trace_survey import TraceSurvey
@@ -65,7 +68,18 @@ ABANDONED_MS: Final = 10_000
 same length."""
 ASK_INTERVAL_MS: Final = 20.0
 SURVEY_INTERVAL_MS: Final = 200.0
+SURVEY_TIMEOUT_MS: Final = 1_000
 CHANGES_SHOWN_MAX: Final = 64
+
+
+class Survey(NamedTuple):
+    """The members' answer to whether a bucket is empty. If it is, `conflicts` can change without a conversion."""
+
+    absent: list[int]
+    """Members that did not answer."""
+    empty: bool | None
+    """True if neither this node nor any member that answered holds a live value of the bucket. None if that is unknown
+    for now: hints are being delivered, a replica is bootstrapping, or the ring has just changed."""
 
 
 class BucketChanges(Component):
@@ -234,6 +248,52 @@ class BucketChanges(Component):
 
     def _newer(self, version: int, ends_ms: float) -> Wait[bool]:
         return self._rings.newer(version, ends_ms - self._ports.clock.monotonic_ms())
+
+
+async def survey(node: NodeContext, scanner: Scanner, bucket: bytes) -> Survey:
+    """Ask all reachable members whether `bucket` is empty. `DEFAULTS` asks about all buckets."""
+    view, peers, storage = node.view, node.peers, node.storage
+    reports = await status_reports(peers, list(filter(peers.usable, view.other_numbers)), SURVEY_TIMEOUT_MS)
+    absent = [member for member in view.other_numbers if member not in reports]
+    table = view.bucket_epochs
+    changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
+    if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
+        # Count the bucket as not empty: records may exist from a running bulk load, or from contents that were replaced
+        # or recently deleted.
+        return Survey(absent, False)
+    # Check hints before records. A hint that is delivered between the two checks is then seen at least once.
+    awaiting = peers.names(list(storage.hints.by_replica))
+    awaiting += [name for report in reports.values() for name in report["hints"]["homes"]]
+    if not set(awaiting) <= set(peers.names(absent)):
+        return Survey(absent, None)
+    listed, partitions = ALL_BUCKETS if bucket == DEFAULTS else table.live(bucket), view.ring.partitions
+    scans = []
+    for first in range(0, partitions, SCAN_PARTITIONS_MAX):
+        positions = [ScanPosition(one, b"") for one in range(first, min(first + SCAN_PARTITIONS_MAX, partitions))]
+        scans.append(Scan(0, SURVEY_TIMEOUT_MS, view.version, listed, b"", positions, 1))
+    if not await storage.tails.applied(listed):
+        return Survey(absent, None)
+    try:
+        for scan in scans:
+            if not _lists_nothing(scan, scanner.scan(scan)):
+                return Survey(absent, False)
+            await pause(node.ports, 0)
+    except StorageError:
+        return Survey(absent, None)
+    found = await together(answers(peers, list(reports), partial(numbered, scan), SURVEY_TIMEOUT_MS) for scan in scans)
+    answered = [
+        _lists_nothing(scan, reply.partitions)
+        for scan, replies in zip(scans, found, strict=True)
+        for reply in replies.values()
+        if reply.status == Status.OK
+    ]
+    if all(answered) and len(answered) < len(scans) * len(reports):
+        return Survey(absent, None)
+    return Survey(absent, all(answered))
+
+
+def _lists_nothing(scan: Scan, found: list[ScannedPartition]) -> bool:
+    return len(found) == len(scan.positions) and all(one.complete and not one.keys for one in found)
 
 
 def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
