@@ -290,7 +290,6 @@ class FailureDetector:
         return state.distance_ms if state is not None and state.distance_ms < inf else 0.0
 
     def view(self, peer: int, now_ms: float) -> PeerView:
-        """Return the detector's opinion of `peer`, with the reason for it."""
         state = self._of(peer, now_ms)
         opinion: State = "down" if not state.connected else "suspected" if state.suspected else "up"
         reason = state.reason

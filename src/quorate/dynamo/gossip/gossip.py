@@ -127,8 +127,6 @@ GossipMessage = GossipSyn | GossipDigest | GossipStates
 
 
 class Heard(msgspec.Struct, frozen=True):
-    """The result of handling one gossip message."""
-
     answer: GossipMessage | None = None
     """The message to send back, if any."""
     ring_newer: bool = False

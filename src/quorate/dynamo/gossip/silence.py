@@ -22,8 +22,6 @@ ASIDE_MS_MAX: Final = 1_000.0
 
 
 class Silence:
-    """Decides which peers are silent."""
-
     def __init__(self) -> None:
         self.peers: dict[int, bool] = {}
         """The peers that reads should avoid. This dictionary is updated in place."""

@@ -69,7 +69,6 @@ class Handoff:
         """Called when a replica leaves `owes`. It abstains from reads until it learns that."""
 
     def start(self) -> None:
-        """Look for hints to deliver every `PASS_INTERVAL_MS`."""
 
         def look() -> None:
             self._ports.scheduler.call_later(PASS_INTERVAL_MS, look)

@@ -25,8 +25,6 @@ log = logging.getLogger(__name__)
 
 @dataclass
 class Backlog:
-    """The number and size of the hints for one replica."""
-
     since_ms: float
     """The monotonic time since which these hints have been waiting. Hints found at startup count from then."""
     hints: int = 0

@@ -28,8 +28,6 @@ Block = Sequence[tuple[bytes, bytes]]
 
 
 class BlockMerge:
-    """Merges one block into the store, and counts the results."""
-
     def __init__(self, view: ClusterView, storage: Storage, block: Block) -> None:
         self._view = view
         self._storage = storage

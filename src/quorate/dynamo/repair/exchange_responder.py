@@ -42,8 +42,6 @@ _Question = TreeRoots | TreeSums | LeafKeys
 
 
 class ExchangeResponder:
-    """Handles `TreeRoots`, `TreeSums`, `LeafKeys` and `FillKeys`."""
-
     def __init__(
         self, parts: Parts, delivers_to: Callable[[int], bool], is_incomplete: Callable[[int, int], bool]
     ) -> None:

@@ -83,8 +83,6 @@ class Survey(NamedTuple):
 
 
 class BucketChanges(Component):
-    """Handles the requests to this node that change a bucket's properties."""
-
     def __init__(self, node: NodeContext, decisions: RingDecisions, scanner: Scanner, traces: TraceSurvey) -> None:
         super().__init__(node)
         self._traces = traces

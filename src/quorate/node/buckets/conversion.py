@@ -60,8 +60,6 @@ class _PlanEnded(Exception):
 
 
 class Conversion(Component):
-    """Runs this node's walk for each conversion that the ring begins."""
-
     def __init__(self, node: NodeContext, plan_bootstrap: PlanBootstrap) -> None:
         super().__init__(node)
         self._streamer = RangeStreamer(node.parts)

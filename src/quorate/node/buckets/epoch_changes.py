@@ -52,8 +52,6 @@ Change = Callable[[ClusterMetadata, int], BucketEpochs]
 
 
 class BucketEpochChanges(Component):
-    """Handles the requests to this node that delete, flush, load or roll back buckets."""
-
     def __init__(self, node: NodeContext, decisions: RingDecisions, traces: TraceSurvey) -> None:
         super().__init__(node)
         self._traces = traces

@@ -70,8 +70,6 @@ def _begins_a_write(put: PutRequest) -> bool:
 
 
 class LiveBuckets(Component):
-    """Translates the bucket of each request into its live epoch, and restarts requests whose epoch is retired."""
-
     def of_get(self, request: GetRequest) -> GetRequest:
         stored = self._view.bucket_epochs.read_as(request.bucket)
         return request if stored is request.bucket else replace(request, bucket=stored)

@@ -42,8 +42,6 @@ assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be join
 
 
 class Candidates(Component):
-    """The candidates that this node has recently heard from."""
-
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._heard: dict[str, tuple[Candidacy, float]] = {}

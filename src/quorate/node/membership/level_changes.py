@@ -28,8 +28,6 @@ Supported = dict[str, int | None]
 
 
 class LevelChanges(Component):
-    """Carries out an operator's commands to show and raise the feature level."""
-
     def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
         super().__init__(node)
         self._decisions = decisions

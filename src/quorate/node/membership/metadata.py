@@ -244,7 +244,6 @@ class Fate(Enum):
 
 
 def fate_of(proposed: RingValue | None, newest: RingValue, metadata: ClusterMetadata) -> Fate:
-    """Return the outcome of `proposed`, given the `newest` ring and its `metadata`."""
     if proposed is None or newest.position < proposed.position:
         return Fate.OPEN
     if newest == proposed or proposed.id.digest in metadata.past:

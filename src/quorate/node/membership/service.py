@@ -40,8 +40,6 @@ member that was removed while unreachable."""
 
 
 class RingService(Component):
-    """Creates and connects one node's membership components: Paxos, gossip, data moves and the operator's commands."""
-
     def __init__(
         self,
         node: NodeContext,
@@ -135,7 +133,6 @@ class RingService(Component):
         return removed_lately or any(self._ports.transport.connected(number) for number in self._guests)
 
     def _on_ring(self) -> None:
-        """Tell all parts that the node has switched to a newer ring."""
         view, now_ms = self._view, self._ports.clock.monotonic_ms()
         before, self._known = self._known, dict(view.names)
         for number in before:

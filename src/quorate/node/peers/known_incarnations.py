@@ -125,8 +125,6 @@ class _Known:
 
 
 class Incarnations(Component):
-    """Tracks this store's incarnations and the latest ones of each peer, and exchanges them in greetings."""
-
     def __init__(self, node: NodeContext, on_failure: Callable[[StorageError], None]) -> None:
         super().__init__(node)
         self._on_failure = on_failure

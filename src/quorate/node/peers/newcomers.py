@@ -44,8 +44,6 @@ _HARMLESS: Final = (
 
 
 class Newcomers(Component):
-    """Filters the messages of peers that are not in this node's ring yet."""
-
     def __init__(self, node: NodeContext, introduce: Callable[[int], None]) -> None:
         """`introduce(member)` makes this node and a newly admitted peer describe their stores to each other
         (`introductions`)."""

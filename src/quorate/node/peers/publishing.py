@@ -21,8 +21,6 @@ Deliver = Callable[[bytes, bytes, bool], None]
 
 
 class Publishing(Component):
-    """Sends this node's published messages to its peers, and receives theirs."""
-
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._deliver: Deliver = lambda channel, message, sharded: None

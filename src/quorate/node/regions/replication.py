@@ -105,8 +105,6 @@ class _Copy:
 
 
 class CrossRegionReplication:
-    """Sends this node's writes to other regions, and stores and distributes the writes that they send."""
-
     def __init__(
         self,
         ports: Ports,

@@ -56,8 +56,6 @@ class Room(msgspec.Struct, frozen=True):
 
 
 class CompactionPolicy:
-    """Decides from measurements whether a compaction is worth its cost."""
-
     def __init__(self) -> None:
         self._record_bytes: int | None = None
         self._overhead_bytes = 0

@@ -37,8 +37,6 @@ GROWN_BYTES_MAX: Final = 2 * MIB
 
 
 class LargeKeys(Component):
-    """Keeps the list of this node's largest keys."""
-
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._found: dict[bytes, KeySummary] = {}

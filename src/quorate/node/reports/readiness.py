@@ -23,8 +23,6 @@ PATIENCE_MS: Final = 5_000.0
 
 
 class Readiness(Component):
-    """Tracks whether this node is ready, and gives the reason if it is not."""
-
     def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None]) -> None:
         super().__init__(node)
         self._facts_of = facts_of

@@ -21,8 +21,6 @@ from quorate.node.tombstones.waiting_proofs import partitions_of
 
 
 class HeldKeys(Component):
-    """Handles `HoldsAsk`."""
-
     def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
         """`meet` is `MissedCollections.meet`. If the peer says that it has missed a purge of tombstones, `meet` checks
         whether this node has missed it too."""

@@ -55,8 +55,6 @@ CLEAR_INTERVAL_MS = 2_000.0
 
 
 class Sweep(Component):
-    """Runs the periodic passes, and hands over strays after changes of the ring."""
-
     def __init__(self, node: NodeContext, collector: TombstoneCollector) -> None:
         super().__init__(node)
         self._streamer = RangeStreamer(node.parts)

@@ -20,8 +20,6 @@ from quorate.node.users.users import PasswordHash, User, UserChange, changed_use
 
 
 class UserChanges:
-    """Carries out an operator's commands to change users."""
-
     def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
         self._view = node.view
         self._decisions = decisions

@@ -75,8 +75,6 @@ class _Request:
 
 
 class RingDecisions(Component):
-    """One node's proposer and voter for changes of the cluster metadata."""
-
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._chain = node.rings.chain

@@ -42,8 +42,6 @@ USERS_SHOWN_MAX: Final = 16
 
 
 class RingForks(Component):
-    """Merges the changes of forked rings into this node's ring, one ring at a time."""
-
     def __init__(self, node: NodeContext, decisions: RingDecisions, buckets: BucketChanges) -> None:
         super().__init__(node)
         self._decisions = decisions

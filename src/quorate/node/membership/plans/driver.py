@@ -72,8 +72,6 @@ CONVERSION_PATIENCE_MS: Final = 5_000.0
 
 
 class PlanDriver(Component):
-    """Checks on one node whether the current plan may advance, and proposes its next stage."""
-
     def __init__(
         self, node: NodeContext, decisions: RingDecisions, gossip: GossipRounds, plan_bootstrap: PlanBootstrap
     ) -> None:

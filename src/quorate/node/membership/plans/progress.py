@@ -25,8 +25,6 @@ STAGE_NAMES: Final = {Stage.CONNECT: "connect", Stage.READ_OLD: "read old", Stag
 
 
 class Progress:
-    """Describes the members and the current plan, as this node sees them."""
-
     def __init__(
         self,
         node: NodeContext,

@@ -57,8 +57,6 @@ MOVE_RETRY_MS: Final = 5_000.0
 
 
 class Reconfiguration(Component):
-    """Carries out the operator's membership commands on one node."""
-
     def __init__(
         self,
         node: NodeContext,

@@ -114,8 +114,6 @@ def joined(parts: Iterable[RoundTrips]) -> RoundTrips:
 
 
 class Measured(NamedTuple):
-    """A summary of the recent measurements."""
-
     writes: dict[int, RoundTrips]
     """The round trips of writes, for each peer that was passed to `OneWayLatencies.measured`."""
     reads: dict[int, RoundTrips]
