@@ -7,11 +7,11 @@ since the members were asked.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.members import Member
 from quorate.net.waits import run
 from quorate.node.component import Component, Reply
@@ -28,6 +28,8 @@ Supported = dict[str, int | None]
 
 
 class LevelChanges(Component):
+    """Carries out an operator's commands to show and raise the feature level."""
+
     def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
         super().__init__(node)
         self._decisions = decisions
@@ -66,9 +68,15 @@ class LevelChanges(Component):
     async def _supported(self, members: list[Member]) -> Supported:
         others = [member.number for member in members if member.number != self._ports.number]
         reports = await status_reports(self._peers, others, ASK_TIMEOUT_MS)
-        levels = {number: report["feature_level_max"] for number, report in reports.items()}
+        levels = {number: level_supported(report) for number, report in reports.items()}
         levels[self._ports.number] = FEATURE_LEVEL_MAX
         return {member.name: levels.get(member.number) for member in members}
 
     def _document(self, supported: Supported) -> Admin:
         return Admin({"feature_level": self._view.metadata.level, "supported": supported})
+
+
+def level_supported(report: dict[str, Any]) -> int:
+    """Return the highest feature level of the node that sent this status report."""
+    level = report.get("feature_level_max")
+    return max(level, FEATURE_LEVEL_MIN) if isinstance(level, int) else FEATURE_LEVEL_MIN
