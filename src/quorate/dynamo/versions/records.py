@@ -24,7 +24,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
 from quorate.dynamo.versions.values import Values
 from quorate.net.messages import NO_PREVIOUS
-from quorate.storage.commit_queue import CommitQueue
+from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.envelope import digest_of, pack, unpack
 from quorate.storage.record_cache import RecordCache, Stored
 from quorate.storage.store_damage import StoreDamage
@@ -211,15 +211,11 @@ class RecordStore:
         if may_wait and stored is not None and theirs is not None:
             self._values.require_short_merge(key, theirs)
         theirs = theirs or record_of_peer(body)
-        if stored is None:
-            self._values.note_merging(key, None, theirs)
-            self.write(key, body, 0, synced, callback, argument, ABSENT_DIGEST)
-            return
         self._merge_into(stored, theirs, key, body, last_write_wins, synced, callback, argument, on_conflict, flags)
 
     def _merge_into(
         self,
-        stored: Stored,
+        stored: Stored | None,
         theirs: Record,
         key: bytes,
         body: bytes,
@@ -230,12 +226,12 @@ class RecordStore:
         on_conflict: CommitCallback | None,
         flags: int,
     ) -> None:
-        """The part of `merge` for a key that has a local record. `theirs` is `body`, decoded."""
-        replaced, marker, mine_body = stored
+        """The part of `merge` for a record that is not simply the next. `theirs` is `body`, decoded."""
+        replaced, marker, mine_body = (ABSENT_DIGEST, 0, b"") if stored is None else stored
         if mine_body == body:
             self._commits.wait(synced, callback, argument)
             return
-        mine = self._readable(key, mine_body)
+        mine = None if stored is None else self._readable(key, mine_body)
         self._values.note_merging(key, mine, theirs)
         if mine is None:
             self.write(key, body, 0, synced, callback, argument, replaced)
@@ -287,7 +283,7 @@ class RecordStore:
         if self._trees.counts_as_absent(key):
             self._trees.update(key, 0)
             self._cache.forget(key)
-            self._commits.put(key, None, False, lambda argument, durable: None, None)
+            self._commits.put(key, None, False, no_waiter, None)
 
     def replace_collected(self, key: bytes, digest: int, body: bytes, callback: CommitCallback, argument: Any) -> bool:
         """Replace the record by `body`, which is the same record after garbage collection of tombstones. Returns False

@@ -34,9 +34,8 @@ def of_elements(elements: Iterable[Element]) -> bytes:
     clock: dict[Actor, int] = {}
     for element in elements:
         clock[element.actor] = max(element.counter, clock.get(element.actor, 0))
-    since = min(
-        [element.time for element in elements], default=0
-    )  # `since` excludes older elements that the clock covers, but that had expired before the read.
+    # `since` excludes older elements that the clock covers, but that had expired before the read.
+    since = min([element.time for element in elements], default=0)
     return msgspec.msgpack.encode(Context(clock, marks=tuple(observed_resets_for(elements)), since=since))
 
 
