@@ -8,6 +8,7 @@ clock, and decoding restores the real actor. New writes never create aliases.
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from quorate.dynamo.versions.record_types import Record, Sibling, VersionVector
 
 ALIAS_END: Final = 1 << 48
 """Every alias is below this number and no real actor is, so aliases come first in a sorted clock."""
+_dot: Final = attrgetter("dot")
 
 
 def alias_of(actor: int, counter: int) -> int:
@@ -34,7 +36,7 @@ def aliased(clock: VersionVector, siblings: list[Sibling]) -> list[Sibling]:
     for sibling in siblings:
         alias = alias_of(sibling.actor, sibling.counter)
         found.append(replace(sibling, actor=alias) if alias in clock else sibling)
-    return sorted(found, key=lambda one: one.dot)
+    return sorted(found, key=_dot)
 
 
 def restore_actors(record: Record) -> None:
