@@ -12,6 +12,7 @@ from quorate.base.limits import CATCH_UP_PAUSE_MS, CHANGES_MAX, MEMBERS_MAX
 from quorate.base.ranges import Body, Count, Reason, Text
 
 FailureKind = Literal["caller", "wrong type", "unavailable", "overloaded", "unknown", "stale"]
+INTERNAL_ERROR: Final = "an internal error has ended the request; the log has more"
 
 
 class Code(Enum):

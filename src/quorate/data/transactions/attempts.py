@@ -15,10 +15,12 @@ from msgspec.structs import replace
 
 from quorate.base import limits, steps
 from quorate.base.failure import Failure
+from quorate.data.failures import CHANGED_KIND
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.in_doubt import InDoubtCommit
+from quorate.data.transactions.workspace import Workspace
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.requests import PutRequest
@@ -167,8 +169,34 @@ class Attempts:
         reads."""
         return len(seen) < 2 or await self.confirm(seen)
 
-    async def write_one(self, request: PutRequest) -> PutResult:
-        """Commit a transaction that has used one key."""
+    async def commit(self, workspace: Workspace, writes: list[PutRequest]) -> PutResult | CommitResult:
+        """Commit the workspace's `writes`, on condition that every key it has used is still as it was read. If the
+        result is not `done`, nothing was written."""
+        if workspace.puts_back:
+            writes = [replace(write, is_requeue=True) for write in writes]
+        try:
+            result = await self._write(writes, workspace.versions())
+        except Failed as failed:
+            # The bucket has become always writable. Quorate 0.10 begins this message alike.
+            if failed.failure.message.startswith("conditions need a conflicts=none bucket"):
+                raise Failed(CHANGED_KIND) from failed
+            raise
+        if result.done:
+            for effect in workspace.after_commit:
+                effect()
+        return result
+
+    async def _write(self, writes: list[PutRequest], reads: dict[Key, Context]) -> PutResult | CommitResult:
+        if not writes:
+            return CommitResult(await self.are_unchanged(reads))
+        if len(reads) == 1:
+            return await self._write_one(writes[0])
+        for write in writes:
+            del reads[write.bucket, write.key]
+        return await self.write_all(writes, reads)
+
+    async def _write_one(self, request: PutRequest) -> PutResult:
+        """Commit a transaction that has used one key, as one conditional write."""
         key, session = (request.bucket, request.key), self._session
         if key in self._reserved:
             request = replace(request, step=Step(WRITE, ticket=self._ticket))
@@ -181,7 +209,7 @@ class Attempts:
         return result
 
     async def write_all(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
-        """Commit a transaction that has used several keys."""
+        """Commit a transaction that has used several keys (`node.transactions.protocol`)."""
         is_labelled = self._session.resolve_ms and not self._session.commit_record_suffices
         result = await (self._commit_labelled if is_labelled else self._commit)(writes, reads)
         if result.done:

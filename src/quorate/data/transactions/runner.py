@@ -12,12 +12,11 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
+from quorate.base.failure import INTERNAL_ERROR, Failure
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
-from quorate.data.transactions.commit import commit
 from quorate.data.transactions.in_doubt import InDoubtCommit
 from quorate.data.transactions.workspace import Fetched, Workspace
 from quorate.dynamo.quorum.requests import GetResult, PutResult
@@ -40,7 +39,6 @@ _DECLARED_RACES_MAX: Final = 3
 _GET_REPEATS_MAX: Final = 20
 _SHARED_KEYS_MAX: Final = limits.FAN_OUT_REQUESTS_MAX // 2
 """A batch of transactions on different keys stays small enough to read speculatively."""
-_BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
 
 class WatchedKeyChanged(Exception):
@@ -178,7 +176,7 @@ class _Batch:
         except WatchedKeyChanged as changed:
             return [changed]
         except Exception:  # A bug must not leave the keys locked.
-            self._finish(_BUG)
+            self._finish(Failure("unknown", INTERNAL_ERROR))
             raise
 
     async def _attempt_until_committed(self) -> list[Any]:
@@ -202,7 +200,7 @@ class _Batch:
             workspace, outcomes, writes = ran
             self._outcomes, self._after_commit = outcomes, workspace.after_commit
             self._session.commit_record_suffices = all(one.session.commit_record_suffices for one in self._transactions)
-            result = await commit(attempts, workspace, writes)
+            result = await attempts.commit(workspace, writes)
             if result.done:
                 return outcomes
             self._note_contention((result.refused if isinstance(result, CommitResult) else ()) or workspace.versions())

@@ -322,23 +322,18 @@ class Workspace:
                 return Failure("caller", "the key was not read")
             draft = self._drafts[key] = draft_of(self.reads[key], self._now_ms)
         try:
-            return self._put(draft, request) if isinstance(request, PutRequest) else self._get(draft, request)
+            if isinstance(request, PutRequest):
+                return self._put(draft, request)
+            return draft.read(request.key, self._now_ms)
         except PagesMissing as missing:
             self.missing_pages.append(missing)
             return _RUNS_AGAIN
         except StorageError as error:
             return _disk_failed(error)
 
-    def _get(self, draft: Draft, request: GetRequest) -> Any:
-        return draft.read(request.key, self._now_ms)
-
     def _put(self, before: Draft, request: PutRequest) -> Any:
-        key, names, record, elements = (
-            (request.bucket, request.key),
-            None if self._is_precomputed(request) else edited_names(request),
-            before.record,
-            before.element_list,
-        )
+        key, record, elements = (request.bucket, request.key), before.record, before.element_list
+        names = None if self._is_precomputed(request) else edited_names(request)
         if names is not None and record is not None and elements is None and len(record.elements) >= ELEMENTS_MIN:
             elements = None if is_paged(record) else ElementList(record, self._now_ms)
         if names is not None and record is not None and elements is not None and elements.can_edit(request, names):
@@ -373,11 +368,9 @@ class Workspace:
         pages.retain([root for draft in drafts if draft.record is not None for root in roots_of(draft.record.elements)])
         self._made_max = max(self._made_max, 2 * len(pages.made))
 
-    def _value_of(
-        self, request: GetRequest | PutRequest, record: Record | None, may_page: bool = False
-    ) -> RegisterValue:
+    def _value_of(self, request: PutRequest, record: Record | None, may_page: bool) -> RegisterValue:
         ttl_ms, pages = 1000 * self._store.bucket_properties(request.bucket).ttl, None
-        if may_page and isinstance(request, PutRequest) and self._needs_pages(record, request):
+        if may_page and self._needs_pages(record, request):
             pages = self.pages(request.bucket, request.key)
         return RegisterValue(self._next_event, self, request.key, record, ttl_ms, pages, PAGE_FANOUT)
 
