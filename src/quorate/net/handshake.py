@@ -149,9 +149,8 @@ class Refusal(msgspec.Struct, array_like=True, frozen=True, tag=4):
     """An HMAC that authenticates the refusal. It is sent only for the codes in `_PROVEN`, after the dialer's proof."""
 
 
-_HandshakeFrame = Hello | Proof | Welcome | Refusal
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(_HandshakeFrame).decode
+_decode: Final = msgspec.msgpack.Decoder(Hello | Proof | Welcome | Refusal).decode
 
 
 class HandshakeRefused(PeerError):
@@ -230,11 +229,6 @@ class Handshake:
         self._channel = b""
         self._transcript = b""
         self._state = _State.AWAIT_HELLO
-        self._steps: dict[tuple[_State, type], Callable[[_HandshakeFrame, bytes], bytes | None]] = {
-            (_State.AWAIT_HELLO, Hello): self._on_hello,
-            (_State.AWAIT_PROOF, Proof): self._on_proof,
-            (_State.AWAIT_WELCOME, Welcome): self._on_welcome,
-        }
 
     @property
     def done(self) -> bool:
@@ -272,18 +266,21 @@ class Handshake:
             raise self._refused(
                 RefusalCode.PROTOCOL, f"a handshake frame is malformed: {_printable(str(error))}"
             ) from error
-        if isinstance(frame, Refusal):
-            raise self._refused_by_peer(frame)
-        step = self._steps.get((self._state, type(frame)))
-        if step is None:
-            raise self._refused(RefusalCode.PROTOCOL, f"{type(frame).__name__} came while this side {self._waiting()}")
-        return step(frame, body)
+        match frame, self._state:
+            case Refusal() as refusal, _:
+                raise self._refused_by_peer(refusal)
+            case Hello() as hello, _State.AWAIT_HELLO:
+                return self._on_hello(hello, body)
+            case Proof() as proof, _State.AWAIT_PROOF:
+                return self._on_proof(proof)
+            case Welcome() as welcome, _State.AWAIT_WELCOME:
+                self._check_macs([welcome.mac], Role.ACCEPTOR)
+                self._finish(welcome.greeting)
+                return None
+        awaited = self._state.name.removeprefix("AWAIT_").capitalize()
+        raise self._refused(RefusalCode.PROTOCOL, f"{type(frame).__name__} came while this side waits for a {awaited}")
 
-    def _waiting(self) -> str:
-        return f"waits for a {self._state.name.removeprefix('AWAIT_').capitalize()}"
-
-    def _on_hello(self, hello: _HandshakeFrame, body: bytes) -> bytes:
-        assert isinstance(hello, Hello)
+    def _on_hello(self, hello: Hello, body: bytes) -> bytes:
         self._claimed = hello.number
         self._check_protocol(hello)
         self._check_cluster(hello)
@@ -301,18 +298,12 @@ class Handshake:
             return self._hello
         return _encode(Proof([self._mac(key, Role.DIALER) for key in self._keys], self._greeting()))
 
-    def _on_proof(self, proof: _HandshakeFrame, _body: bytes) -> bytes:
-        assert isinstance(proof, Proof)
+    def _on_proof(self, proof: Proof) -> bytes:
         self._check_macs(proof.macs, Role.DIALER)
         if self._claims_removed:
             raise self._removed()
         self._finish(proof.greeting)
         return _encode(Welcome(self._mac(self._keys[0], Role.ACCEPTOR), self._greeting()))
-
-    def _on_welcome(self, welcome: _HandshakeFrame, _body: bytes) -> None:
-        assert isinstance(welcome, Welcome)
-        self._check_macs([welcome.mac], Role.ACCEPTOR)
-        self._finish(welcome.greeting)
 
     def _finish(self, greeting: bytes) -> None:
         assert self._claimant is not None
@@ -321,11 +312,8 @@ class Handshake:
     def _greeting(self) -> bytes:
         """Return the greeting for the peer. It is empty if either side is a candidate."""
         assert self._claimant is not None
-        return (
-            self._greet(self._claimant.number)
-            if CANDIDATE not in (self._identity.number, self._claimant.number)
-            else b""
-        )
+        number = self._claimant.number
+        return b"" if CANDIDATE in (self._identity.number, number) else self._greet(number)
 
     def _check_protocol(self, hello: Hello) -> None:
         ours = self._identity
@@ -389,13 +377,12 @@ class Handshake:
                 raise self._refused(RefusalCode.NO_MEMBER, f"{ours.name} waits to become a member")
             return stranger
         member = self._members.get(hello.number)
-        if member is None and hello.number > max(ours.number, *self._known_numbers()):
+        known = [CANDIDATE, ours.number, *self._members, *(gone.number for gone in self._departed)]
+        if member is None and hello.number > max(known):
             return stranger
-        self._check_member(hello, member)
-        assert member is not None
-        return member
+        return self._check_member(hello, member)
 
-    def _check_member(self, hello: Hello, member: Member | None) -> None:
+    def _check_member(self, hello: Hello, member: Member | None) -> Member:
         """Refuse the peer unless it is `member`, the node that has the claimed number in this node's ring."""
         ours, name = self._identity, _printable(hello.name)
         if member is None and hello.number != ours.number:
@@ -410,9 +397,7 @@ class Handshake:
                 f"{name} claims to be member {hello.number} with id {_printable(hello.id)}, but the ring that "
                 f"{ours.name} knows has id {member.id if member else ours.id} there",
             )
-
-    def _known_numbers(self) -> list[int]:
-        return [CANDIDATE, *self._members, *(gone.number for gone in self._departed)]
+        return member
 
     def _removed(self) -> HandshakeRefused:
         claimant = self._claimant
