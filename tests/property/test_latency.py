@@ -7,8 +7,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.base.admission.budget import TokenBudget
-from quorate.base.admission.read_latency import FLOOR_MS, QUANTILE, LatencyQuantile
+from quorate.base.admission.hedging import FLOOR_MS, QUANTILE, LatencyQuantile, TokenBudget
 from tests.sampling import examples
 
 

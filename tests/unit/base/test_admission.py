@@ -12,9 +12,9 @@ from quorate.base.admission.background import (
     WINDOWS_KEPT,
     BackgroundAdmission,
 )
-from quorate.base.admission.budget import TokenBudget
 from quorate.base.admission.concurrency import LIMIT_MIN, ConcurrencyLimit
 from quorate.base.admission.concurrency import WINDOW_MS as LIMIT_WINDOW_MS
+from quorate.base.admission.hedging import TokenBudget
 
 
 def test_extra_requests_stay_below_their_fraction_after_the_first_burst() -> None:

@@ -2,5 +2,5 @@
 
 Clients come first, and every kind of extra work has a bound.
 
-Pure modules: `background`, `budget`, `client_memory`, `concurrency`, `read_latency`.
+Pure modules: `background`, `client_memory`, `concurrency`, `hedging`.
 """

@@ -6,10 +6,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.base.admission.background import BackgroundAdmission
-from quorate.base.admission.budget import TokenBudget
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.admission.concurrency import TARGET_MS, ConcurrencyLimit
-from quorate.base.admission.read_latency import LatencyQuantile
+from quorate.base.admission.hedging import LatencyQuantile, TokenBudget
 from quorate.base.admission.transfers import Transfers
 from quorate.base.failure import Failure
 from quorate.base.measures import Measures
