@@ -31,23 +31,18 @@ class Operation(Protocol):
     @property
     def reply_kinds(self) -> tuple[type, ...]:
         """The reply types that the operation accepts. A peer that sends another type is disconnected."""
-        ...
 
     def on_time(self) -> None:
         """Called when the delay given to `RequestTable.open` or `remind` has passed."""
-        ...
 
     def on_disconnected(self, member: int) -> None:
         """Called when the connection to `member` ends. Unanswered requests to it may be lost."""
-        ...
 
     def owed(self) -> Iterable[tuple[int, float]]:
         """Return (member, time sent) for each unanswered request. It is called only after `AGED_TICKS` have passed."""
-        ...
 
     def on_silent(self, member: int) -> None:
         """Called when `member` has stopped responding, so that the operation can ask another replica."""
-        ...
 
 
 class IdBlock:

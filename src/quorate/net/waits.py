@@ -86,3 +86,8 @@ def together(waits: Iterable[Wait[T]]) -> Wait[list[T]]:
             wait.start(partial(one, place))
 
     return Wait(start)
+
+
+def concurrently(coroutines: Iterable[Coroutine[Any, Any, T]]) -> Wait[list[T]]:
+    """Like `together`, for coroutines."""
+    return together(Wait(partial(run, coroutine)) for coroutine in coroutines)

@@ -25,10 +25,7 @@ from quorate.compat.per_key.settling import Settling
 from quorate.dynamo.gossip.health import Health
 from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.quorum.messages import (
-    ForwardGet,
-    ForwardReply,
-)
+from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.trees import Trees
@@ -83,11 +80,7 @@ from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.restore.restoring import Restoring
 from quorate.node.router import Router
 from quorate.node.storage import NodeStorage
-from quorate.node.store import (
-    Admin,
-    ExpiryRequest,
-    HistoryBounds,
-)
+from quorate.node.store import Admin, ExpiryRequest, HistoryBounds
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.held_keys import HeldKeys
 from quorate.node.tombstones.missed_collections import MissedCollections
@@ -185,7 +178,7 @@ class Node:
         self.anti_entropy.start()
         self.health.start()
         self.peers.clocks.start()
-        Settling(self.ports, self.coordinator, self.storage.registers.promises).look()
+        Settling(self.coordinator).look()
         self.groups.start()
         self.recovery.start()
         self.dropped_buckets.on_ring()
@@ -414,15 +407,14 @@ class Node:
 
     def _make_background_work(self) -> None:
         """Build the parts that run in the background: hinted handoff, anti-entropy, tombstone removal and reports."""
-        ports, view, peers, load = self.ports, self.view, self.peers, self.load
-        rings, storage, bootstrap = self.rings, self.storage, self.bootstrap
+        storage, bootstrap = self.storage, self.bootstrap
         ring_service, introductions = self.ring_service, self.introductions
         self.missed = MissedCollections(self.coordinator, introductions)
         introductions.on_state += [self.missed.on_state, self._on_peer_state]
         bootstrap.introduce, storage.emptied.on_dropped = introductions.begin, introductions.again
         self.handoff = NodeHandoff(self.coordinator)
         self.handoff.on_served = introductions.begin
-        self.health = Health(ports, peers, load, self.handoff.wake)
+        self.health = Health(self.ports, self.peers, self.load, self.handoff.wake)
         self.anti_entropy = NodeAntiEntropy(
             self.coordinator, ring_service.plan_bootstrap, self.groups.loads, self.handoff.delivers_to
         )
@@ -434,7 +426,7 @@ class Node:
         self.incarnations.on_restarted = self.collector.forget_proofs
         self.sweep = Sweep(self.coordinator, self.collector)
         ring_service.departure.left = lambda: len(self.sweep.kept_no_more())
-        self.register_votes = RegisterVotes(ports, view, peers, rings, storage, bootstrap, ring_service.decisions)
+        self.register_votes = RegisterVotes(self.coordinator, ring_service.decisions)
         introductions.on_state.append(self.register_votes.on_peer_state)
         self.greet, self.on_greeting = self.incarnations.greet, self.incarnations.on_greeting
         self.ask = self.incarnations.ask
@@ -505,8 +497,6 @@ class Node:
             **BatchReplica(self.coordinator).handlers(),
             FarWrite: self.coordinator.cross_region.on_far_write,
             ReadAfterPuts: partial(open_puts.on_read, self.coordinator, replica.on_read),
-            **Acceptor(self.ports, self.read_only_mode, self.view, self.rings, self.storage).handlers(on_reply),
-            **self.register_votes.handlers(),
             Introduction: lambda member, message, age_ms: self.introductions.on_introduction(member, message),
             IntroductionReply: on_reply,
             Scan: self.scanner.on_scan,
@@ -517,6 +507,7 @@ class Node:
             ScanReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
+        Acceptor(self.coordinator)
         has_moves = self.coordinator.leases.locks.awaits_release
         stop = OrderlyStop(self.coordinator, self.introductions, has_moves)
         self.announce_stop = stop.announce

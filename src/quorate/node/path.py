@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, cast
 
-from quorate.base.failure import Failure
+from quorate.base.failure import WITH_CONFLICTS, Failure
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.get_operation import GetOperation
@@ -29,8 +29,6 @@ from quorate.node.plain.get import ExtendedGet
 from quorate.node.requests import PutRequest
 from quorate.node.retries.forward import RetryingForward
 from quorate.node.transactions.protocol import is_ordinary
-
-WITH_CONFLICTS: Final = "the bucket has just become always writable"
 
 
 def request_of(put: Put) -> PutRequest:

@@ -36,7 +36,7 @@ from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
-from quorate.node.consensus.expiry import change_register_expiry
+from quorate.node.consensus.path import change_register_expiry
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import KeyQueues, WaitingRequest
 from quorate.node.crdt.path import MergingPath

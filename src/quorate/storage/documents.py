@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import xxhash
 
 from quorate.base.errors import StartupError
@@ -25,6 +26,20 @@ def load_whole(engine: Engine, key: bytes) -> bytes | None:
     """Load an optional document. Returns None if it is absent or damaged."""
     stored = engine.get(Space.META, key)
     return None if stored is None else opened(stored)
+
+
+def load_number(engine: Engine, key: bytes, if_damaged: int) -> int | None:
+    """Load a number that `save_number` has stored. Returns None if it is absent."""
+    stored = engine.get(Space.META, key)
+    if stored is None:
+        return None
+    document = opened(stored)
+    return if_damaged if document is None else msgspec.msgpack.decode(document, type=int)
+
+
+def save_number(engine: Engine, key: bytes, number: int | None) -> None:
+    """Store a number now, without a sync, or delete it if it is None. Raises `StorageError`."""
+    engine.write([(Space.META, key, None if number is None else sealed(msgspec.msgpack.encode(number)))])
 
 
 def load(engine: Engine, key: bytes) -> bytes | None:

@@ -17,10 +17,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.base.limits import (
-    ELEMENT_NAME_BYTES_MAX,
-    ELEMENTS_MAX,
-)
+from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.ranges import COUNT_MAX, Amount, Body, Count
 
 _Actor = Annotated[int, Meta(ge=1)]

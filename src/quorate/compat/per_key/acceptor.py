@@ -9,19 +9,14 @@ from typing import Final
 
 from quorate.base.errors import DamagedRecord, Overloaded, PeerError, StorageError
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.dynamo.versions.actor import member_of
-from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
 from quorate.node.consensus.register_store import Held, marker_after
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import ROUND_MAX, pending_of, register_of_peer
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.view import NodeView
+from quorate.node.context import NodeContext
 from quorate.node.pages.layout import may_be_paged
-from quorate.node.storage import NodeStorage
 
 _OK: Final = int(Status.OK)
 _FENCED: Final = int(Status.FENCED)
@@ -30,22 +25,17 @@ _DAMAGED: Final = int(Status.DAMAGED)
 
 
 class Acceptor:
-    """Answers the `RegisterAsk` and `RegisterAccept` messages of proposers."""
-
-    def __init__(
-        self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView, rings: CurrentRing, storage: NodeStorage
-    ) -> None:
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._rings = rings
-        self._commits = storage.commits
-        self._registers = storage.registers
-        self._pages = storage.pages
-        self._send = ports.transport.send
-        self._count = ports.count
-
-    def handlers(self, on_reply: Handler) -> dict[type, Handler]:
-        return {RegisterAsk: self.on_ask, RegisterAccept: self.on_accept, RegisterReply: on_reply}
+    def __init__(self, node: NodeContext) -> None:
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._rings = node.rings
+        self._commits = node.storage.commits
+        self._registers = node.storage.registers
+        self._pages = node.storage.pages
+        self._send = node.ports.transport.send
+        self._count = node.ports.count
+        dispatch = node.peers.dispatch
+        dispatch.register({RegisterAsk: self.on_ask, RegisterAccept: self.on_accept, RegisterReply: dispatch.on_reply})
 
     def on_ask(self, member: int, message: RegisterAsk, age_ms: float) -> None:
         key, ballot = message.key, message.ballot

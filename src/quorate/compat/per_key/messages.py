@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.base.ranges import (
-    Body,
-    Hash,
-    StorageKey,
-)
+from quorate.base.ranges import Body, Hash, StorageKey
 from quorate.net.messages import PeerReply, PeerRequest
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 

@@ -13,12 +13,12 @@ of its earlier proposals. If time runs out first, the outcome is unknown.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Any, ClassVar, Final
 
 from quorate.base.errors import Overloaded, PeerError, StorageError
-from quorate.base.failure import Failure, FailureKind
+from quorate.base.failure import INTERNAL_ERROR, WITH_CONFLICTS, Failure, FailureKind
 from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.compat.per_key.upgrade import hand_to_group, has_groups
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
@@ -32,14 +32,7 @@ from quorate.node.buckets.live_buckets import RETIRED, LiveBuckets
 from quorate.node.consensus.proposals import TOO_LARGE, OwnEvents, applied, apply_once, encoded, is_too_large
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register
 from quorate.node.consensus.register_values import RegisterValue, Result
-from quorate.node.consensus.registers import (
-    Majority,
-    ballot_of,
-    is_majority,
-    latest,
-    pending_of,
-    register_of_peer,
-)
+from quorate.node.consensus.registers import ballot_of, is_majority, latest, pending_of, register_of_peer
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import long_write_ms
 from quorate.node.crdt.key_queues import WaitingRequest
@@ -61,14 +54,38 @@ BACKOFF_MAX_MS: Final = 200
 OUTBID_WAIT_MS: Final = 30
 """How long a proposer that one replica has outbid still waits for the other replicas' answers."""
 _OK: Final = int(Status.OK)
-_BROKEN: Final = "an internal error has ended the request; the log has more"
-_CONVERTED: Final = "the bucket has just become always writable"
 
 
 def _surely_writes(request: PutRequest) -> bool:
     if not is_ordinary(request.step):
         return False
     return request.repeated or not (request.condition or request.changes or request.delete)
+
+
+class _Majority:
+    """Counts agreeing replicas until they are a majority.
+
+    A moving partition needs a majority of its old replicas and a majority of its new ones.
+    """
+
+    __slots__ = ("_agreed", "_sides")
+
+    def __init__(self, sides: Sequence[Sequence[int]]) -> None:
+        self._sides = sides
+        self._agreed: list[int] = []
+
+    def agree(self, member: int) -> bool:
+        """Count `member`, and return True if there is now a majority."""
+        if member not in self._agreed:
+            self._agreed.append(member)
+        return is_majority(self._sides, self._agreed)
+
+    def has_agreed(self, member: int) -> bool:
+        return member in self._agreed
+
+    def possible(self, awaited: Collection[int]) -> bool:
+        """True if there would be a majority should all `awaited` members agree."""
+        return is_majority(self._sides, [*self._agreed, *awaited])
 
 
 class RegisterOperation:
@@ -162,7 +179,7 @@ class RegisterOperation:
         try:
             self._begin()
         except Exception:  # Even a bug must release the key, or later requests would wait forever.
-            self._fail("unknown", _BROKEN)
+            self._fail("unknown", INTERNAL_ERROR)
             raise
 
     def _begin(self) -> None:
@@ -175,7 +192,7 @@ class RegisterOperation:
         self._bucket = bucket = view.bucket_of(key)
         placement = bucket.placement_of(key)
         if not (bucket.serialised and placement.coordinates):
-            self._fail("unavailable", "the key has moved to other nodes" if bucket.serialised else _CONVERTED)
+            self._fail("unavailable", "the key has moved to other nodes" if bucket.serialised else WITH_CONFLICTS)
             return
         if view.has_bucket_epochs and self._live_buckets.ends(key, self._requests):
             self._fail("unavailable", RETIRED)
@@ -329,7 +346,7 @@ class RegisterOperation:
         node = self._node
         node.peers.requests.close(self._id)
         self._id = node.peers.requests.open(self, self._left_ms())
-        self._majority = Majority(self._sides)
+        self._majority = _Majority(self._sides)
         self._awaited = self._others.copy()
         self._outcomes.ask_all_again()
 
@@ -361,7 +378,7 @@ class RegisterOperation:
             self._agreed(member)
             return
         if message.status == Status.STALE_RING:
-            self._node.rings.when_newer(self._version, self._retry_now(self._id))
+            self._node.rings.when_newer(self._version, self._in_this_phase(self._begin))
             return
         self._awaited.remove(member)
         self._outbid = max(self._outbid, message.promised)
@@ -575,25 +592,20 @@ class RegisterOperation:
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
-    def _retry_now(self, number: int) -> Callable[[], None]:
-        """Return a callback that restarts the operation, unless the phase with the request id `number` has ended by
-        then."""
+    def _in_this_phase(self, action: Callable[[], None]) -> Callable[[], None]:
+        """Return a callback that runs `action`, unless the current phase has ended by then."""
+        number = self._id
 
-        def again() -> None:
+        def unless_ended() -> None:
             if number == self._id and self._requests:
-                self._begin()
+                action()
 
-        return again
+        return unless_ended
 
     def _give_up_phase_later(self) -> None:
         """After a replica refuses the ballot, wait briefly for the others to form a majority, and then retry."""
-        node, number = self._node, self._id
-
-        def give_up() -> None:
-            if number == self._id and self._requests:
-                self._retry_later()
-
-        node.ports.scheduler.call_later(OUTBID_WAIT_MS + node.peers.patience_ms(self._others), give_up)
+        wait_ms = OUTBID_WAIT_MS + self._node.peers.patience_ms(self._others)
+        self._node.ports.scheduler.call_later(wait_ms, self._in_this_phase(self._retry_later))
 
     def _retry_later(self) -> None:
         """Retry after a random delay, which gives a competing proposer time to finish its prepare and accept phases."""
@@ -603,7 +615,7 @@ class RegisterOperation:
         longest_ms += 2 * int(node.peers.patience_ms(self._others))
         self._open()
         node.ports.count("register_writes_outbid")
-        node.ports.scheduler.call_later(node.ports.rng.below(longest_ms), self._retry_now(self._id))
+        node.ports.scheduler.call_later(node.ports.rng.below(longest_ms), self._in_this_phase(self._begin))
 
     # --- answers ---
 

@@ -9,40 +9,35 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
-from quorate.base.node_ports import Ports
-from quorate.compat.per_key.promises import Promises
-from quorate.dynamo.versions.record_types import Context
+from quorate.node.component import Component
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.context import NodeContext
-from quorate.node.crdt.changes import IF_ABSENT, IF_UNCHANGED
+from quorate.node.crdt.changes import IF_ABSENT
 from quorate.node.membership.view import NodeView
 from quorate.node.requests import PutRequest
+from quorate.node.transactions.protocol import refused_put
 
 INTERVAL_MS: Final = 2.0 * REQUEST_TIMEOUT_DEFAULT_MS
 """A promise that is still open after this long has outlived its proposer's request."""
 ENDED_AT_ONCE_MAX: Final = 64
-_NEVER: Final = Context({1: 1})
-"""A version that no key has, because member 0 does not exist."""
 
 
-class Settling:
-    """Periodically ends this node's stale promises, a few at a time."""
-
-    def __init__(self, ports: Ports, node: NodeContext, promises: Promises) -> None:
-        self._ports = ports
-        self._node = node
-        self._promises = promises
+class Settling(Component):
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._promises = node.storage.registers.promises
         self._seen: dict[bytes, Ballot] = {}
         """The promises that were open at the previous check."""
 
     def look(self) -> None:
         """End the promises that have stayed open since the previous check, and schedule the next check."""
-        given = self._promises.given
-        view = self._node.view
+        given, view = self._promises.given, self._view
         ended = 0
         for key, ballot in self._seen.items():
             if given.get(key) != ballot:
@@ -62,13 +57,13 @@ class Settling:
         """Return a write that keeps the key's value, or stores a tombstone if the key is absent."""
         _, bucket, name = split_storage_key(key)
         try:
-            is_there = self._node.storage.registers.held(key).register is not None
+            is_there = self._storage.registers.held(key).register is not None
         except (StorageError, Overloaded):
             is_there = False
         # The delete's condition fails on purpose. `IF_ABSENT` could succeed if the key has expired by this node's
         # clock.
         if is_there:
-            return PutRequest(bucket, name, delete=True, context=_NEVER, condition=IF_UNCHANGED, repeated=True)
+            return replace(refused_put(bucket, name), repeated=True)
         return PutRequest(bucket, name, delete=True, condition=IF_ABSENT, repeated=True)
 
 

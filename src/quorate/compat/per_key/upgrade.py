@@ -8,15 +8,14 @@ from quorate.base.failure import Failure
 from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.dynamo.versions.record import Context, Dot
+from quorate.dynamo.versions.record import Dot
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.consensus.register_values import Result
 from quorate.node.context import NodeContext
-from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.requests import FIRST_ATTEMPT, PutRequest
+from quorate.node.requests import FIRST_ATTEMPT
 from quorate.node.transactions.intents import Blocked
-from quorate.node.transactions.protocol import NO_VERSION
+from quorate.node.transactions.protocol import refused_put
 
 
 def has_groups(node: NodeContext) -> bool:
@@ -46,7 +45,6 @@ def hand_to_group(
     if not proposed:
         node.queues.resume(key, requests)
         return
-    _, bucket, name = split_storage_key(key)
-    never = PutRequest(bucket, name, context=Context(NO_VERSION), delete=True, condition=IF_UNCHANGED)
+    never = refused_put(*split_storage_key(key)[1:])
     operation = 1 + node.ports.rng.below(1 << 62)
     node.put(replace(never, operation=operation, repeated=True, age_ms=FIRST_ATTEMPT), on_refused)

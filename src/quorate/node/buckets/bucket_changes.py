@@ -143,7 +143,7 @@ class BucketChanges(Component):
     async def _withheld(self, before: BucketTable, after: BucketTable) -> Failure | None:
         """Return a failure if the change would copy incomplete data to new replicas. After members have lost their
         disks, a bucket may hold only some of a transaction's writes (`node.transactions.partial_transactions`)."""
-        lost = await Wait(self._traces.lost_disks) if moves_any(before, after, UNUSED, None, 0) else None
+        lost = await self._traces.lost_disks() if moves_any(before, after, UNUSED, None, 0) else None
         if lost is None or not lost.emptied:
             return None
         present = self._view.metadata

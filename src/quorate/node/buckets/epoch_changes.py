@@ -20,7 +20,7 @@ from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
 from quorate.dynamo.ring.view import BucketView
-from quorate.net.waits import Wait, pause
+from quorate.net.waits import pause
 from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.buckets.late_write_rules import REPLY_DELAY_MS, could_acknowledge
 from quorate.node.component import Component, Reply, run_command
@@ -115,7 +115,7 @@ class BucketEpochChanges(Component):
         async def taken() -> Admin | Failure:
             nonlocal lost
             if step == "rollback":
-                lost = await Wait(self._traces.lost_disks)
+                lost = await self._traces.lost_disks()
             if self._view.region_of and step in ("stage", "swap"):
                 failure = self._region_away(bucket) or (await self._region_behind() if step == "swap" else None)
                 if failure is not None:

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.base.ranges import (
-    Bucket,
-    Count,
-    Key,
-    StorageKey,
-)
+from quorate.base.ranges import Bucket, Count, Key, StorageKey
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.messages import PeerMessage
 

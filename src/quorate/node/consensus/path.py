@@ -16,7 +16,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import DONE
 from quorate.dynamo.quorum.jobs import Get, Put
-from quorate.dynamo.quorum.requests import GetReply
+from quorate.dynamo.quorum.requests import GetReply, PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
 from quorate.node.buckets.live_buckets import LiveBuckets
@@ -24,6 +24,8 @@ from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.consensus.completions import Deliveries
 from quorate.node.consensus.registers import is_being_written
 from quorate.node.context import NodeContext
+from quorate.node.crdt.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
+from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.crdt.path import OrderedForward, OrderedPath
 from quorate.node.expiry.key_epochs import holds_values
@@ -32,6 +34,7 @@ from quorate.node.path import request_of
 from quorate.node.plain.get import ExtendedGet, result_of
 from quorate.node.plain.put import WITHOUT_CONFLICTS
 from quorate.node.requests import PutRequest
+from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate.node.transactions.lock_table import LockTable
 from quorate.node.transactions.protocol import RESERVE, is_ordinary, is_repeatable
 
@@ -226,3 +229,27 @@ class RegisterForward(OrderedForward):
 
     def _why_unknown(self) -> str:
         return self._unknown or super()._why_unknown()
+
+
+def change_register_expiry(
+    put: Callable[[PutRequest, PutReply], None],
+    request: ExpiryRequest,
+    timeout_ms: int,
+    reply: Callable[[ExpiryResult | Failure], None],
+) -> None:
+    """Change the TTL of a `conflicts=none` key by an ordinary write."""
+
+    def on_changed(result: PutResult | Failure) -> None:
+        if isinstance(result, Failure):
+            reply(result)
+            return
+        before = result.before
+        assert before is not None, "a TTL change returns the previous value"
+        reply(ExpiryResult(before.siblings, before.collection, result.done))
+
+    # GETEX must return the value even when retried. Only a conditional write stores the value for its retries.
+    action, condition = (GET_AND_EXPIRE, IF_PRESENT) if request.strings_only else (ASSIGN, ALWAYS)
+    changes = (Change(action, EXPIRY, request.expiry_ms, request.conditions),)
+    put(
+        PutRequest(request.bucket, request.key, timeout_ms=timeout_ms, changes=changes, condition=condition), on_changed
+    )

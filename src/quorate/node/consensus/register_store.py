@@ -83,7 +83,6 @@ class RegisterStore:
         self._records = records
         self._pages = pages
         self._recent = recent
-        self._view = view
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
         """Storage key → a recent register, encoded and decoded. A transaction's second write of a key finds it here."""
         self._decoded_bytes = 0

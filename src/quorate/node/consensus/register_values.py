@@ -28,8 +28,8 @@ from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.consensus.completions import CompletionRecords
-from quorate.node.consensus.register_types import Sender
-from quorate.node.consensus.registers import operations_of, pending_of, refused_by, senders_of, shortened
+from quorate.node.consensus.register_types import Register, Sender
+from quorate.node.consensus.registers import operations_of, shortened
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT, IF_UNCHANGED, Change, is_long
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.expiry.key_epochs import has_expired
@@ -52,6 +52,7 @@ Result = GetResult | PutResult | Failure
 NextEvent = Callable[[Record | None], tuple[Actor, int]]
 """Returns the actor and HLC time for the next version of a record."""
 _NO_PAGES: Final = PageSet()
+_NO_REGISTER: Final = Register({}, [])
 
 
 class RegisterValue:
@@ -103,10 +104,11 @@ class RegisterValue:
         self._rules = Rules(ttl_ms, linear=True)
         self.record = base
         self.operations = operations_of(base)
-        self.refused = self._refused_before = refused_by(base)
-        self.pending = self._pending_before = pending_of(base)
+        register = base if isinstance(base, Register) else _NO_REGISTER
+        self.refused = self._refused_before = register.refused
+        self.pending = self._pending_before = register.pending
         """The state of the key's unfinished transactions. Only `node.transactions.intents` interprets it."""
-        self._senders = senders_of(base)
+        self._senders = register.senders
         self._completions: CompletionRecords | None = None
         """The stored replies to forwarded writes (`completions`), unpacked when the first such write needs them."""
         self._checked: Record | None = None

@@ -165,14 +165,6 @@ def operations_of(record: Record | None) -> tuple[int, ...]:
     return record.operations if isinstance(record, Register) else ()
 
 
-def refused_by(record: Record | None) -> tuple[int, ...]:
-    return record.refused if isinstance(record, Register) else ()
-
-
-def senders_of(record: Record | None) -> tuple[Sender, ...]:
-    return record.senders if isinstance(record, Register) else ()
-
-
 def pending_of(record: Record | None) -> Pending | None:
     return record.pending if isinstance(record, Register) else None
 
@@ -208,32 +200,6 @@ def is_being_written(body: bytes) -> bool:
     """True if an unfinished transaction may replace the value of this encoded record."""
     pending = pending_in(body)
     return pending is not None and pending.intent is not None and bool(pending.intent.write)
-
-
-class Majority:
-    """Counts agreeing replicas until they are a majority.
-
-    A moving partition needs a majority of its old replicas and a majority of its new ones.
-    """
-
-    __slots__ = ("_agreed", "_sides")
-
-    def __init__(self, sides: Sequence[Sequence[int]]) -> None:
-        self._sides = sides
-        self._agreed: list[int] = []
-
-    def agree(self, member: int) -> bool:
-        """Count `member`, and return True if there is now a majority."""
-        if member not in self._agreed:
-            self._agreed.append(member)
-        return is_majority(self._sides, self._agreed)
-
-    def has_agreed(self, member: int) -> bool:
-        return member in self._agreed
-
-    def possible(self, awaited: Collection[int]) -> bool:
-        """True if there would be a majority should all `awaited` members agree."""
-        return is_majority(self._sides, [*self._agreed, *awaited])
 
 
 def is_majority(sides: Sequence[Sequence[int]], members: Collection[int]) -> bool:

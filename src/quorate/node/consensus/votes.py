@@ -20,26 +20,19 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import GROUPS_LEVEL
-from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.net.dispatch import Handler
 from quorate.node.consensus.messages import Renewal
-from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.context import NodeContext
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.ledger import Memory
-from quorate.node.membership.view import NodeView
 from quorate.node.peers.messages import StoreState
-from quorate.node.storage import NodeStorage
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import load_number, save_number
 
 log = logging.getLogger(__name__)
 
@@ -51,23 +44,13 @@ _END: Final = b"\xff\xff\xff"
 
 
 class RegisterVotes:
-    """Decides whether this node abstains on a register, and drives the recovery that lets it vote again."""
-
-    def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-        decisions: RingDecisions,
-    ) -> None:
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
-        self._bootstrap = bootstrap
+    def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
+        storage = node.storage
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
+        self._bootstrap = node.bootstrap
         self._decisions = decisions
         self._asked_ms = -RENEWAL_INTERVAL_MS
         self._looking = False
@@ -75,12 +58,8 @@ class RegisterVotes:
         """True if the store started empty, so this node may be founding a new cluster."""
         self._has_founded = False
         self._met: set[int] = set()
-        self._forgotten: int | None = None
+        self._forgotten: int | None = load_number(node.ports.engine, FORGOTTEN_KEY, _EVERY_VERSION)
         """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
-        noted = ports.engine.get(Space.META, FORGOTTEN_KEY)
-        if noted is not None:
-            raw = opened(noted)
-            self._forgotten = _EVERY_VERSION if raw is None else msgspec.msgpack.decode(raw, type=int)
         self._damaged: dict[int, bool] | None = None
         """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
         self._promises = storage.registers.promises
@@ -91,10 +70,8 @@ class RegisterVotes:
         storage.registers.abstains = self.abstains
         storage.registers.has_forgotten = self._abstains_on_all
         storage.registers.on_damaged = self._on_damaged
-        rings.on_forgotten.append(self.forget)
-
-    def handlers(self) -> dict[type, Handler]:
-        return {Renewal: self.on_renewal}
+        node.rings.on_forgotten.append(self.forget)
+        node.peers.dispatch.register({Renewal: self._on_renewal})
 
     def start(self) -> None:
         """Begin to abstain if this store may have lost writes. Raises `StorageError`."""
@@ -178,8 +155,7 @@ class RegisterVotes:
         """Persist `version` as `_forgotten`. If this raises `StorageError`, the node keeps abstaining."""
         if version == _EVERY_VERSION:
             self._forgotten = version
-        document = None if version is None else sealed(msgspec.msgpack.encode(version))
-        self._ports.engine.write([(Space.META, FORGOTTEN_KEY, document)])
+        save_number(self._ports.engine, FORGOTTEN_KEY, version)
         self._forgotten = version
 
     def _check(self) -> None:
@@ -226,7 +202,7 @@ class RegisterVotes:
 
         self._decisions.decide(_renewed, decided)
 
-    def on_renewal(self, member: int, message: Renewal, age_ms: float) -> None:
+    def _on_renewal(self, member: int, message: Renewal, age_ms: float) -> None:
         """Propose a new ring version for a member that abstains until there is one."""
         if message.ring_version == self._view.version and not self._decisions.deciding:
             self._decisions.decide(_renewed, lambda failure: None)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.failure import Failure
+from quorate.base.failure import WITH_CONFLICTS, Failure
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.requests import GetRequest
@@ -22,7 +22,7 @@ from quorate.node.crdt.removals import is_targeted
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.leases.move_locks import first_region_ms, needs_one_coordinator
 from quorate.node.leases.service import Leases
-from quorate.node.path import WITH_CONFLICTS, Path, is_for_register, request_of
+from quorate.node.path import Path, is_for_register, request_of
 from quorate.node.plain.put import are_out_of_reach, lacks_replica, witnesses_for
 from quorate.node.requests import PutRequest
 from quorate.node.retries.forward import RetryingForward

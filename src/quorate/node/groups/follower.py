@@ -41,14 +41,14 @@ class Follower:
         entries = list(tail.entries) if tail.promised == message.term and tail.last > message.last else []
         remembers = self._store.remembers(tail)
         promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, tail.floor, entries)
-        self._commits.wait(False, self._send_if_stored, (member, promise))
+        self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, promise))
 
     def on_accept(self, member: int, message: Accept, tail: Tail, age_ms: float) -> bool:
         """Store the entries, and answer when they are written. Returns False if the message is not accepted."""
         follows = tail.has(message.previous)
         if tail.promised != message.term or not (follows or message.previous == message.floor):
             refusal = Accepted(message.ring_version, tail.voters, tail.promised, message.serial, tail.last, True)
-            self._commits.wait(False, self._send_if_stored, (member, refusal))
+            self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, refusal))
             return False
         if self._must_wait(message, tail) or self.lacks_pages(member, message, age_ms, message.entries):
             if follows:
@@ -115,10 +115,6 @@ class Follower:
                 if may_be_paged(body) and pages.defers(member, message, age_ms, key, body):
                     return True
         return False
-
-    def _send_if_stored(self, answer: tuple[int, GroupMessage], durable: bool) -> None:
-        if durable:
-            self._node.peers.send(*answer)
 
 
 def _call_if_stored(callback: Any, durable: bool) -> None:

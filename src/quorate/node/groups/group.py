@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.failure import WITH_CONFLICTS
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.context import NodeContext
@@ -21,7 +22,6 @@ from quorate.node.groups.key_writes import latest_record
 from quorate.node.groups.leader import Leader, Reply, Round, answer
 from quorate.node.groups.messages import Drained
 from quorate.node.groups.tail import Fate, Tail
-from quorate.node.path import WITH_CONFLICTS
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.lock_table import LockTable
 

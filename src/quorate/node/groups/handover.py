@@ -14,13 +14,12 @@ While `conflicts` is being changed, the leader copies to all replicas, because a
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from quorate.base.limits import BYTES_PER_MS_MIN, FAN_OUT_REQUESTS_MAX, REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import Placement
-from quorate.net.waits import Wait, pause, run, together
+from quorate.net.waits import concurrently, pause, run
 from quorate.node.context import NodeContext
 from quorate.node.groups.leader import Leader
 from quorate.node.membership.view import NodeView
@@ -88,7 +87,7 @@ class Copier:
         ends_ms = clock.monotonic_ms() + REQUEST_TIMEOUT_DEFAULT_MS
         while left and not self._leader.has_ended:
             chunk, left = left[:FAN_OUT_REQUESTS_MAX], left[FAN_OUT_REQUESTS_MAX:]
-            done = await together(Wait(partial(run, self._copy(key, body))) for key, body in chunk)
+            done = await concurrently(self._copy(key, body) for key, body in chunk)
             if not all(done):
                 left += [one for one, is_copied in zip(chunk, done, strict=True) if not is_copied]
                 if clock.monotonic_ms() > ends_ms:

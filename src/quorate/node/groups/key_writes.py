@@ -6,6 +6,7 @@ from functools import partial
 
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.ranges import NUMBER_MAX
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Record
 from quorate.node.consensus.proposals import TOO_LARGE, OwnEvents, encoded, is_too_large
 from quorate.node.consensus.register_store import Held, RegisterStore
@@ -42,6 +43,8 @@ class KeyWrite:
         self.changes_pending = False
         """True if an intent or a commit record has changed."""
         self.size_bytes = len(held.body)
+        self.found: GetResult | None = None
+        """In a program, the result of the last get, until the next put."""
         self._held = held
         self._register = Register({}, [])
         self._base = base

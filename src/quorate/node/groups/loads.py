@@ -18,7 +18,7 @@ from quorate.base.errors import PeerError, StorageError
 from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.quorum.replica import is_current
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, run, together
+from quorate.net.waits import concurrently, run
 from quorate.node.context import NodeContext
 from quorate.node.groups.messages import LoadAsk, LoadReply
 from quorate.storage.commit_queue import no_waiter
@@ -69,7 +69,7 @@ class Loads:
         """Load `keys`, and call `then` with the members whose answers are missing; none if it may be repeated."""
 
         async def load_all() -> list[int]:
-            missing = await together(Wait(partial(run, self._load(key, timeout_ms))) for key in keys)
+            missing = await concurrently(self._load(key, timeout_ms) for key in keys)
             return sorted({member for members in missing for member in members})
 
         node, now_ms = self._node, self._node.ports.clock.monotonic_ms()

@@ -35,13 +35,6 @@ from quorate.node.versions.results import got
 _DECLINED: Final = Failure("unavailable", "the transaction runs again on the client's node")
 
 
-class _Key:
-    def __init__(self, write: KeyWrite) -> None:
-        self.write = write
-        self.found: GetResult | None = None
-        """The result of the last get, until the next put."""
-
-
 class GroupKeys:
     """The keys as one run of a program sees them. Implements `node.transactions.protocol.LeaderKeys`.
 
@@ -52,8 +45,8 @@ class GroupKeys:
         """`begin` opens a key, or returns None if the leader cannot use it now."""
         self._now_ms = now_ms
         self._begin = begin
-        self._keys: dict[KeyName, _Key] = {}
-        self._undo: list[tuple[_Key, Record | None, Dot | None]] = []
+        self._keys: dict[KeyName, KeyWrite] = {}
+        self._undo: list[tuple[KeyWrite, Record | None, Dot | None]] = []
         self._records_bytes = self._values_bytes = 0
         self.first: KeyWrite | None = None
         """The key that the program was sent to, which keeps its reply. The program itself may not use it."""
@@ -75,8 +68,8 @@ class GroupKeys:
         """End the run, whose result was `reply`. Returns the result of its put, and the keys that this depends on."""
         first = self.first
         assert first is not None
-        writes = [first, *[key.write for key in self._keys.values() if key.write is not first]]
-        changed = [name for name, key in self._keys.items() if key.write.value.dot is not None]
+        writes = [first, *[write for write in self._keys.values() if write is not first]]
+        changed = [name for name, write in self._keys.items() if write.value.dot is not None]
         result = PutResult(EMPTY_CONTEXT, 0, (reply,))
         if changed or delivery.attempt:  # The reply may be the only copy of a popped element, so it must be kept.
             fits = len(reply or b"") <= PROGRAM_REPLY_BYTES_MAX and first.value.can_complete(result)
@@ -97,46 +90,46 @@ class GroupKeys:
         return result, writes
 
     def get(self, name: KeyName) -> GetResult | Failure:
-        key = self._open(name)
-        if key is None:
+        write = self._open(name)
+        if write is None:
             return _DECLINED
-        if key.found is None:
-            key.found = got(key.write.value.record, key_hash(key.write.key), self._now_ms)
-        return key.found
+        if write.found is None:
+            write.found = got(write.value.record, key_hash(write.key), self._now_ms)
+        return write.found
 
     def put(self, request: PutRequest) -> GetResult | PutResult | Failure:
-        key = self._open((request.bucket, request.key))
+        write = self._open((request.bucket, request.key))
         self._values_bytes += len(request.value)
         for change in request.changes:
             self._values_bytes += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
         is_large = self._values_bytes > ONE_ROUND_WRITES_BYTES_MAX or is_long(request.changes)
-        if key is None or is_large or adopts(request.changes):
+        if write is None or is_large or adopts(request.changes):
             return self._decline()
-        value = key.write.value
-        self._undo.append((key, value.record, value.dot))
-        key.found = None
+        value = write.value
+        self._undo.append((write, value.record, value.dot))
+        write.found = None
         try:
             return value.apply(request)
         except (StorageError, Overloaded):  # The run lacks a page, or an actor.
             return self._decline()
 
     def pages(self, name: KeyName) -> PageSet:
-        return self._keys[name].write.value.pages
+        return self._keys[name].value.pages
 
     def savepoint(self) -> int:
         return len(self._undo)
 
     def roll_back(self, savepoint: int) -> None:
         while len(self._undo) > savepoint:
-            key, record, dot = self._undo.pop()
-            key.write.value.record, key.write.value.dot, key.found = record, dot, None
+            write, record, dot = self._undo.pop()
+            write.value.record, write.value.dot, write.found = record, dot, None
 
-    def _open(self, name: KeyName) -> _Key | None:
+    def _open(self, name: KeyName) -> KeyWrite | None:
         if self.is_declined:
             return None
-        key = self._keys.get(name)
-        if key is not None:
-            return key
+        write = self._keys.get(name)
+        if write is not None:
+            return write
         try:
             write = self._begin(name, self)
             if write is not None:
@@ -147,8 +140,8 @@ class GroupKeys:
         if write is None or len(self._keys) == ONE_ROUND_KEYS_MAX or self._records_bytes > ONE_ROUND_RECORDS_BYTES_MAX:
             self._decline()
             return None
-        key = self._keys[name] = _Key(write)
-        return key
+        self._keys[name] = write
+        return write
 
     def _decline(self) -> Failure:
         self.is_declined = True

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.base.errors import PeerError, StorageError
+from quorate.base.failure import INTERNAL_ERROR, WITH_CONFLICTS
 from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import is_copied
@@ -28,7 +29,6 @@ from quorate.node.groups.leader import Leader
 from quorate.node.groups.loads import Loads
 from quorate.node.groups.messages import Accept, Accepted, Drained, GroupMessage, Hurry, Prepare, Promise
 from quorate.node.groups.tail import Tail
-from quorate.node.path import WITH_CONFLICTS
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.lock_table import LockTable
 
@@ -38,7 +38,6 @@ SILENT_MS: Final = 300.0
 HAND_BACK_MS: Final = 5_000.0
 """A group's first voter takes the lead back from another after this long, so that leaders stay spread evenly."""
 _NEEDS_ALL: Final = "conflicts is being changed, so every replica is needed, and cannot be reached: "
-_BROKEN: Final = "an internal error has ended the request; the log has more"
 
 
 def in_leader_order(voters: tuple[int, ...]) -> tuple[int, ...]:
@@ -65,7 +64,7 @@ class Groups:
         self._hurried_ms: dict[tuple[int, ...], float] = {}
         self._is_looking = False
         self._store.on_awaited = self._on_awaited
-        self._store.on_gap = lambda tail: self.loads.forget()
+        self._store.on_gap = self.loads.forget
         self._store.on_forgot = self.start
         self._store.on_applied = self._send_to_regions
         handlers: dict[type, Callable[[int, Any, Group, float], None]] = {
@@ -183,7 +182,7 @@ class Groups:
         try:
             is_done = self._serve(job)
         except Exception:
-            fail(self._node, job.requests, "unknown", _BROKEN)
+            fail(self._node, job.requests, "unknown", INTERNAL_ERROR)
             job.done(job.key)
             raise
         if is_done:

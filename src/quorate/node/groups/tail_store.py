@@ -28,7 +28,7 @@ from quorate.node.groups.tail import Tail
 from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import may_be_paged, roots_in
 from quorate.storage.commit_queue import CommitQueue, no_waiter
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import load_number, opened, save_number, sealed
 
 log: Final = logging.getLogger(__name__)
 
@@ -68,9 +68,9 @@ class TailStore:
         """This node may have lost entries that it accepted under ring versions up to this one; 0 if it has not."""
         self.is_being_copied = False
         """True from the moment at which a backup begins to copy this store until transactions resume."""
-        self.on_awaited: Callable[[Tail], None] = _ignore
+        self.on_awaited: Callable[[Tail], None] = lambda tail: None
         """Called with each tail for which a reader begins to wait."""
-        self.on_gap: Callable[[Tail], None] = _ignore
+        self.on_gap: Callable[[], None] = lambda: None
         """Called when a tail skips entries that this node never applied."""
         self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
         """Called with each record that is applied, if the cluster has several regions."""
@@ -81,9 +81,7 @@ class TailStore:
 
     def _load(self) -> None:
         engine = self._ports.engine
-        if (noted := engine.get(Space.META, FORGOT_KEY)) is not None:
-            raw = opened(noted)
-            self.forgot = self._view.version if raw is None else msgspec.msgpack.decode(raw, type=int)
+        self.forgot = load_number(engine, FORGOT_KEY, self._view.version) or 0
         applied: dict[Tail, int] = {}
         for key, stored in list(engine.scan(Space.META, PREFIX, prefix_end(PREFIX))):
             name, _, number = key[len(PREFIX) :].partition(b" ")
@@ -122,7 +120,7 @@ class TailStore:
 
     def set_forgot(self, version: int) -> None:
         """Raises `StorageError`."""
-        self._ports.engine.write([(Space.META, FORGOT_KEY, sealed(_encode(version)) if version else None)])
+        save_number(self._ports.engine, FORGOT_KEY, version or None)
         self.forgot = version
         self.on_forgot()
 
@@ -149,7 +147,7 @@ class TailStore:
         if not tail.has(previous):
             self.apply(tail, tail.known_decided(previous))
             self._cut_after(tail, min(tail.applied, previous.step))
-            self.on_gap(tail)
+            self.on_gap()
             self._drop_up_to(tail, previous)
         for entry in entries:
             if not tail.has(entry.ballot):
@@ -212,14 +210,14 @@ class TailStore:
                 failure = str(error)
             except PeerError as error:
                 log.error("cannot store a decided write; another replica restores it (key %r): %s", key, error)
-                self.on_gap(tail)
+                self.on_gap()
             if view.region_of:
                 self.on_applied(tail, key, body)
         tail.stable = max(tail.stable, last)
         if failure:
             if failure != self._failure:
                 log.error("cannot store decided writes, which stay in the log of their replica group: %s", failure)
-            self.on_gap(tail)
+            self.on_gap()
         else:
             tail.set_applied(last)
             self._save(tail)
@@ -312,7 +310,3 @@ def _name(tail: Tail) -> bytes:
 
 def _row(tail: Tail, number: int) -> bytes:
     return b"%b %020d" % (_name(tail), number)
-
-
-def _ignore(tail: Tail) -> None:
-    pass

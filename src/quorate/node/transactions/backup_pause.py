@@ -52,10 +52,6 @@ class BackupPause:
     def holds_for_backup(self) -> bool:
         return self._lease is not None
 
-    @property
-    def is_drained(self) -> bool:
-        return not self._running
-
     async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run `work`, a part of a transaction, as soon as transactions are not paused."""
         while self.holds:
@@ -112,10 +108,14 @@ class BackupPause:
         if self._backups <= 0:
             self._release()
 
-    def drain_for(self, snapshot: int, done: Callable[[None], None]) -> None:
-        """Pause transactions for a snapshot. This pause never expires, so the caller must call `end_for`."""
+    async def drain_for(self, snapshot: int) -> bool:
+        """Pause transactions for a snapshot. This pause never expires, so the caller must call `end_for`.
+
+        Returns False if some are still running.
+        """
         self._snapshots[snapshot] = False
-        run(self._drained(), done)
+        await self._drained()
+        return not self._running
 
     def freeze_for(self, snapshot: int) -> None:
         self._snapshots[snapshot] = True

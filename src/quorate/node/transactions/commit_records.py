@@ -11,10 +11,11 @@ keys anyway. All this state is only in memory: `recovery` removes the commit rec
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from functools import partial
 from typing import Final
 
 from quorate.base import limits
-from quorate.net.waits import Wait, run, together
+from quorate.net.waits import concurrently, run
 from quorate.node.context import NodeContext
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.backup_pause import BackupPause
@@ -112,14 +113,12 @@ class OwnCommitRecords:
         if self._is_looking:
             ports.scheduler.call_later(_CHECK_INTERVAL_MS, self._check)
         if due:
-            run(self._forget_all(due), lambda _: None)
+            run(self._forget_all(due))
 
     async def _forget_all(self, due: list[tuple[KeyName, _Primary]]) -> None:
-        def started(primary: KeyName, known: _Primary) -> Wait[None]:
-            return Wait(lambda resume: run(self._backup_pause.outside(lambda: self._forget(primary, known)), resume))
-
         for at in range(0, len(due), _TOGETHER_MAX):
-            await together(started(*one) for one in due[at : at + _TOGETHER_MAX])
+            chunk = due[at : at + _TOGETHER_MAX]
+            await concurrently(self._backup_pause.outside(partial(self._forget, *one)) for one in chunk)
 
     async def _forget(self, primary: KeyName, known: _Primary) -> None:
         finished, commit_record = known.finished, known.unsynced

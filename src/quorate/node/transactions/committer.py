@@ -15,8 +15,7 @@ from msgspec.structs import replace
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
-from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutReply, PutResult
-from quorate.dynamo.versions.record_types import Context
+from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutResult
 from quorate.net.waits import pause, run
 from quorate.node.buckets.live_buckets import is_refusal
 from quorate.node.consensus.completions import Deliveries
@@ -39,7 +38,6 @@ from quorate.node.transactions.protocol import (
     CONCLUDE,
     DISCARD,
     GUARD,
-    NO_VERSION,
     PREPARE,
     RELEASE,
     RESERVE,
@@ -47,8 +45,8 @@ from quorate.node.transactions.protocol import (
     CommitRequest,
     CommitResult,
     RunProgram,
-    Watch,
     primary_of,
+    refused_put,
 )
 from quorate.node.transactions.speculative_reads import read_speculatively
 from quorate.node.transactions.steps import Answer, ask_primary, send, send_some, send_to_all
@@ -74,11 +72,12 @@ class Committer:
         self._node = node
         self._groups = groups
         self._deliveries = deliveries
-        self._origin_nodes = origin_nodes
+        self.attend = origin_nodes.attend
         self._backup_pause = backup_pause
         self._read_speculatively = partial(read_speculatively, node, groups)
         self._one_round = OneRoundCommits(node, groups, self.label, self.inquiry)
-        self.watches = Watches(node, groups)
+        self.watches = watches = Watches(node, groups)
+        self.watch, self.is_awaited, self.await_waiters = watches.open, watches.is_awaited, watches.await_waiters
         self._builder = TreeBuilder(node)
         self._commit_records = OwnCommitRecords(node, backup_pause)
 
@@ -94,7 +93,7 @@ class Committer:
             run(self._backup_pause.outside(partial(self._one_round.commit, request, put)), reply)
             return
         commit = _Commit(self._node, request, self._distance_ms())
-        run(self._backup_pause.outside(partial(self._run, commit, reply)), _ignore)
+        run(self._backup_pause.outside(partial(self._run, commit, reply)))
 
     def may_run(self, keys: Sequence[KeyName]) -> bool:
         # A paused program would hold up even a command on one key, which a backup need not stop.
@@ -122,7 +121,7 @@ class Committer:
         self._node.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
-        run(send_to_all(self._node, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)), _ignore)
+        run(send_to_all(self._node, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)))
 
     def _live(self, key: KeyName) -> KeyName:
         """Add the bucket's current epoch (`node.buckets.bucket_epochs`) to its name in `key`.
@@ -139,7 +138,7 @@ class Committer:
         # refused.
         if request.bucket == bucket_name(request.bucket):  # Otherwise it already names its epoch.
             request = replace(request, bucket=self._live(_name(request))[0])
-        request, close = self._deliveries.open(request, _ignore, born, version)
+        request, close = self._deliveries.open(request, lambda result: None, born, version)
         return request, lambda: close(None)
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
@@ -149,11 +148,7 @@ class Committer:
         # version then, so that the Paxos proposer can detect this. Otherwise use the current version.
         version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
         delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
-        never = Context(NO_VERSION)
-        return PutRequest(*_name(labelled), context=never, delete=True, condition=IF_UNCHANGED, delivery=delivery)
-
-    def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
-        return self._origin_nodes.attend(request, reply, has_left)
+        return replace(refused_put(*_name(labelled)), delivery=delivery)
 
     def bucket_epoch(self, bucket: bytes) -> int:
         return self._node.view.bucket_epochs.entry(bucket).live
@@ -163,15 +158,6 @@ class Committer:
 
     def builder(self) -> TreeBuilder | None:
         return self._builder if self._builder.fanout else None
-
-    def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch:
-        return self.watches.open(key, wake)
-
-    def is_awaited(self, key: KeyName) -> bool:
-        return self.watches.is_awaited(key)
-
-    async def await_waiters(self, keys: Sequence[KeyName]) -> None:
-        await self.watches.await_waiters(keys)
 
     def _distance_ms(self) -> int:
         """Return the extra time that a commit's round trips may take because members are far away."""
@@ -320,7 +306,3 @@ def _refused(puts: list[PutRequest]) -> CommitResult:
 
 def _name(request: PutRequest) -> KeyName:
     return request.bucket, request.key
-
-
-def _ignore(result: object) -> None:
-    pass

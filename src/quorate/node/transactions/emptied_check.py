@@ -20,16 +20,12 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import storage_key
-from quorate.base.node_ports import Ports
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.view import NodeView
-from quorate.node.storage import NodeStorage
+from quorate.node.component import Component
+from quorate.node.context import NodeContext
 from quorate.node.transactions.emptied_note import NOT_KNOWN
 from quorate.node.transactions.partial_transactions import LostDisks, may_have_lost_writes
-from quorate.node.transactions.trace_survey import Replies, ask_for_traces
+from quorate.node.transactions.trace_survey import Replies, traces_of
 from quorate.node.transactions.traces import Traces
 
 log = logging.getLogger(__name__)
@@ -38,25 +34,13 @@ CHECK_INTERVAL_MS: Final = 100.0
 ASK_INTERVAL_MS: Final = 2_000.0
 
 
-class EmptiedCheck:
+class EmptiedCheck(Component):
     """Decides in which buckets this node must not vote after it has lost its disk, and when it may vote again."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-    ) -> None:
-        self._ports = ports
-        self._view = view
-        self._peers = peers
-        self._rings = rings
-        self._bootstrap = bootstrap
-        self._note = storage.emptied
-        self._traced = storage.registers.traced
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node)
+        self._note = node.storage.emptied
+        self._traced = node.storage.registers.traced
         self._answers: dict[int, Traces | None] = {}
         """Member → its last answer on its current connection; None if it did not answer in time."""
         self._asking: dict[int, object] = {}
@@ -74,7 +58,7 @@ class EmptiedCheck:
         """What the first check that all members answered has found. It is reused until another disk is lost, because
         later transactions are intact."""
         self._announced: LostDisks | None = None
-        self._first_version = view.version
+        self._first_version = node.view.version
 
     def start(self) -> None:
         self._tick()
@@ -144,7 +128,7 @@ class EmptiedCheck:
             if member not in self._asking and (again or member not in self._answers):
                 self._asked_ms = now_ms
                 token = self._asking[member] = object()
-                ask_for_traces(self._peers, [member], partial(self._on_answer, member, token))
+                traces_of(self._peers, [member]).start(partial(self._on_answer, member, token))
 
     def _on_answer(self, member: int, token: object, answers: Replies) -> None:
         if self._asking.get(member) is not token:

@@ -5,28 +5,24 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-import msgspec
-
 from quorate.base.keyspace import bucket_epoch_of, bucket_name, bucket_of_storage_key
-from quorate.base.ports import Engine, Space
+from quorate.base.ports import Engine
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.view import NodeView
 from quorate.node.transactions.partial_transactions import moves_any
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import load_number, save_number
 
 EMPTIED_KEY: Final = b"emptied"
 NOT_KNOWN: Final = COUNT_MAX
 
 
 class EmptiedNote:
-    """Loads and stores the note, and answers which keys it covers."""
-
     def __init__(self, engine: Engine, view: NodeView) -> None:
         """Load the note, if there is one. Raises `StorageError`."""
         self._engine = engine
         self._view = view
-        self.version = 0
+        self.version = self._stored = load_number(engine, EMPTIED_KEY, NOT_KNOWN) or 0
         """A ring version by which the disk had been lost, or 0 if there is no note. The note does not cover buckets
         whose contents were replaced in a later version."""
         self.buckets: frozenset[bytes] | None = None
@@ -40,11 +36,6 @@ class EmptiedNote:
         """Returns True while the node has lost its Paxos votes and has not begun to bootstrap
         (`node.consensus.votes`)."""
         self.on_dropped: Callable[[], None] = lambda: None
-        self._stored = 0
-        stored = engine.get(Space.META, EMPTIED_KEY)
-        if stored is not None:
-            document = opened(stored)
-            self.version = self._stored = NOT_KNOWN if document is None else msgspec.msgpack.decode(document, type=int)
 
     def begin(self) -> None:
         """Note in memory that this node has started with an empty store, at a ring version still unknown."""
@@ -70,8 +61,7 @@ class EmptiedNote:
         """Store the note with this ring version, or delete it if `version` is 0. Raises `StorageError`."""
         self.version = version or self.version
         if version != self._stored:
-            document = sealed(msgspec.msgpack.encode(version)) if version else None
-            self._engine.write([(Space.META, EMPTIED_KEY, document)])
+            save_number(self._engine, EMPTIED_KEY, version or None)
             self._stored = version
         had_note, self.version = bool(self.version), version
         if had_note and not version:

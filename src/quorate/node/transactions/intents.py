@@ -123,9 +123,7 @@ def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent
 
 
 def has_commit_record(pending: Pending | None, transaction: int) -> bool:
-    return pending is not None and any(
-        commit_record.transaction == transaction for commit_record in pending.commit_records
-    )
+    return pending is not None and any(one.transaction == transaction for one in pending.commit_records)
 
 
 def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Result | Blocked:
@@ -230,14 +228,8 @@ def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
 
 def _forget(value: RegisterValue, step: Step) -> None:
     if value.pending is not None and step.finished:
-        commit_records = tuple(
-            [
-                commit_record
-                for commit_record in value.pending.commit_records
-                if commit_record.transaction not in step.finished
-            ]
-        )
-        _set(value, value.pending.intent, commit_records)
+        kept = [one for one in value.pending.commit_records if one.transaction not in step.finished]
+        _set(value, value.pending.intent, tuple(kept))
 
 
 def _set(value: RegisterValue, intent: Intent | None, commit_records: tuple[CommitRecord, ...]) -> None:

@@ -6,14 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from quorate.base.ranges import (
-    Body,
-    BucketOrAll,
-    Count,
-    Numbers,
-    Partitions,
-    Small,
-)
+from quorate.base.ranges import Body, BucketOrAll, Count, Numbers, Partitions, Small
 from quorate.net.messages import PeerMessage, PeerReply
 from quorate.node.transactions.snapshots import SNAPSHOT_ROWS_MAX
 from quorate.node.transactions.traces import Traces

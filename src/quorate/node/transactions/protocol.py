@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, Protocol
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutReply, PutResult
 from quorate.dynamo.versions.record_types import Context
-from quorate.node.crdt.changes import adopts
+from quorate.node.crdt.changes import IF_UNCHANGED, adopts
 from quorate.node.pages.adoption import Builder
 from quorate.node.pages.page_set import PageSet
 from quorate.node.requests import PutRequest
@@ -57,6 +57,11 @@ NO_VERSION: Final = {1: 1}
 OPEN: Final = 0
 COMMITTED: Final = 1
 ABORTED: Final = 2
+
+
+def refused_put(bucket: bytes, key: bytes) -> PutRequest:
+    """A put whose condition never holds. Its refusal, which the replicas decide, settles earlier writes."""
+    return PutRequest(bucket, key, context=Context(NO_VERSION), delete=True, condition=IF_UNCHANGED)
 
 
 def is_ordinary(step: Step | None) -> bool:
@@ -142,7 +147,6 @@ class Watch(Protocol):
         Watches with a nonzero `since_ms` form a queue, oldest first. The next is woken only when the previous one has
         called `wait` again, or `close`.
         """
-        ...
 
     def close(self) -> None: ...
 
@@ -159,7 +163,6 @@ class LeaderKeys(Protocol):
 
     def pages(self, name: KeyName) -> PageSet:
         """Return the pages of a key that the program has read."""
-        ...
 
     def savepoint(self) -> int: ...
 
@@ -175,22 +178,18 @@ class Transactions(Protocol):
 
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
         """Write all keys or none, at one moment between the call and the reply."""
-        ...
 
     def may_run(self, keys: Sequence[KeyName]) -> bool:
         """True if one leader can run a program on these keys."""
-        ...
 
     def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
         """Like `label`, for the put that takes a program to the leader of its first key. If that put is done, its
         only outcome is the program's result."""
-        ...
 
     def serve_programs(self, run: RunProgram) -> None: ...
 
     def read_speculatively(self, key: KeyName) -> GetResult | None:
         """Read this node's own copy, which may be outdated or undecided. If it returns None, use a get."""
-        ...
 
     def in_one_group(self, keys: Sequence[KeyName]) -> bool:
         """True if these keys have the same replicas and leader, so that one round can commit them."""
@@ -203,15 +202,12 @@ class Transactions(Protocol):
         `ticket` identifies the holder, and the lowest ticket gets the lock first. On a failure the reply is None, and a
         plain get shows the reason.
         """
-        ...
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
         """Release the ticket's locks on these keys before their leases end."""
-        ...
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         """Number `request`, so that its retries count as one write. Call the returned function after the last retry."""
-        ...
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
         """Return a put that finds out whether `labelled`, a put from `label`, was applied.
@@ -219,31 +215,24 @@ class Transactions(Protocol):
         If so, its result has `done` set. If not, it ensures that `labelled` never runs. To repeat the question, call
         this method with the returned put.
         """
-        ...
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
         """Wrap a pop or GETDEL and its reply callback, so that it removes nothing once its client has disconnected."""
-        ...
 
     def bucket_epoch(self, bucket: bytes) -> int:
         """Return the id that changes whenever the bucket is deleted or replaced (`node.buckets.bucket_epochs`)."""
-        ...
 
     def completion_records_last_ms(self) -> int:
         """Return how long the reply to a put from `label` is sure to stay stored, even if its key is deleted."""
-        ...
 
     def builder(self) -> Builder | None:
         """Return the builder that writes large collections in steps, or None if this node does not split them into
         pages."""
-        ...
 
     def is_awaited(self, key: KeyName) -> bool:
         """True if a client of any node has recently been blocked in a pop from this key."""
-        ...
 
     async def await_waiters(self, keys: Sequence[KeyName]) -> None:
         """Wait until the blocked pops of these keys have tried their current versions, for at most `PUSH_WAIT_MS`."""
-        ...
 
     def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch: ...

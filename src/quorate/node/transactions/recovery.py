@@ -10,12 +10,12 @@ Both are safe at any time, because the primary decides. The timeouts only avoid 
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from quorate.base import limits
 from quorate.base.keyspace import split_storage_key
-from quorate.net.waits import Wait, pause, run, together
+from quorate.net.waits import Wait, concurrently, pause, run
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.requests import PutRequest
@@ -44,8 +44,6 @@ _ASK_INTERVAL_MS_MAX: Final = 50
 
 
 class Recovery:
-    """Resolves the intents and removes the commit records that other coordinators have left in this node's keys."""
-
     def __init__(self, node: NodeContext, lock_table: LockTable, backup_pause: BackupPause) -> None:
         self._node = node
         self._lock_table = lock_table
@@ -72,11 +70,10 @@ class Recovery:
 
         async def resolve() -> bool:
             for commit_record in commit_records:
-                intent = Intent(commit_record.transaction, self._ports.number, _name(key), NO_VERSION)
-                verdict = await self._verdict(intent, CHECK)
-                if verdict is None or not await send_to_all(
-                    self._node, commit_record.keys, _resolution(intent, verdict)
-                ):
+                verdict = await self._verdict_on(key, commit_record)
+                if verdict is None:
+                    return False
+                if not await send_to_all(self._node, commit_record.keys, _resolution(commit_record, verdict)):
                     return False
             return True
 
@@ -145,6 +142,10 @@ class Recovery:
             return ABORTED
         return await ask_primary(self._node, intent, action)
 
+    async def _verdict_on(self, key: bytes, commit_record: CommitRecord) -> int | None:
+        """Ask the primary `key`, because this node's copy of its commit record may be an undecided proposal."""
+        return await self._verdict(Intent(commit_record.transaction, self._ports.number, _name(key), NO_VERSION), CHECK)
+
     # --- the background check ---
 
     async def _look(self) -> None:
@@ -160,7 +161,7 @@ class Recovery:
                 due.append((key, pending, overdue))
         for at in range(0, len(due), limits.FAN_OUT_REQUESTS_MAX):
             chunk = due[at : at + limits.FAN_OUT_REQUESTS_MAX]
-            finished = await together(_started(self.finish(key, overdue)) for key, _, overdue in chunk)
+            finished = await concurrently(self.finish(key, overdue) for key, _, overdue in chunk)
             for (key, pending, overdue), done in zip(chunk, finished, strict=True):
                 # Remove the finished key from `_open`. A write of the key normally does that, but if this node's copy
                 # was merely outdated, no write may follow.
@@ -189,13 +190,8 @@ class Recovery:
         return done
 
     async def _remove_commit_record(self, key: bytes, commit_record: CommitRecord) -> bool:
-        """Apply the intents that a commit record lists, and then remove the record.
-
-        The primary is asked first, because this node's copy may be a Paxos proposal that was never decided.
-        """
-        verdict = await self._verdict(
-            Intent(commit_record.transaction, self._ports.number, _name(key), NO_VERSION), CHECK
-        )
+        """Apply the intents that a commit record lists, and then remove the record."""
+        verdict = await self._verdict_on(key, commit_record)
         if verdict != COMMITTED:
             return verdict is not None
         if not await send_to_all(self._node, commit_record.keys, Step(APPLY, commit_record.transaction)):
@@ -206,13 +202,9 @@ class Recovery:
         return await send_to_all(self._node, [_name(key)], step)
 
 
-def _resolution(intent: Intent, verdict: int) -> Step:
-    return Step(APPLY if verdict == COMMITTED else DISCARD, intent.transaction)
+def _resolution(found: Intent | CommitRecord, verdict: int) -> Step:
+    return Step(APPLY if verdict == COMMITTED else DISCARD, found.transaction)
 
 
 def _name(key: bytes) -> KeyName:
     return split_storage_key(key)[1:]
-
-
-def _started(work: Coroutine[Any, Any, bool]) -> Wait[bool]:
-    return Wait(lambda resume: run(work, resume))

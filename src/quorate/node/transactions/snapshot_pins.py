@@ -6,16 +6,16 @@ exports cannot starve commits.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import storage_key
 from quorate.base.ports import Pin
-from quorate.dynamo.gossip.answers import Answers, GatherOperation
+from quorate.dynamo.gossip.answers import Answers, GatherOperation, serve
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import Wait
+from quorate.net.waits import Wait, run, together
 from quorate.node.context import NodeContext
 from quorate.node.pages.replica.page_logs import LoggedPin
 from quorate.node.transactions.backup_pause import BackupPause
@@ -66,9 +66,8 @@ class SnapshotPins:
         self._shares: dict[int, _Share] = {}
         self._rest_owed_ms = 0.0
         self._rest_updated_ms = self._ports.clock.monotonic_ms()
-        dispatch = node.peers.dispatch
-        dispatch.register(dict.fromkeys((SnapshotStep, SnapshotRead), self._on_question))
-        dispatch.register(dict.fromkeys((SnapshotReply, SnapshotRows), dispatch.on_reply))
+        serve(node.peers, SnapshotStep, self._answer)
+        serve(node.peers, SnapshotRead, self._answer)
 
     def admits(self, stored: bytes) -> bool:
         """True if this member has room for another snapshot of the bucket `stored`, and does not owe too much rest."""
@@ -77,56 +76,38 @@ class SnapshotPins:
         has_room = len(self._shares) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
         return has_room and self._rest_owed_ms <= _REST_OWED_MS_MAX
 
-    def ask(self, members: list[int], question: Callable[[int, int], Question], timeout_ms: float) -> Wait[Answers]:
-        """Send `question(id, member)` to each member, which may include this one, and collect the answers."""
+    async def ask(self, questions: Mapping[int, Callable[[int], Question]], timeout_ms: float) -> Answers:
+        """Send each member, which may be this one, its `question(id)`, and collect the answers."""
         peers, own = self._node.peers, self._ports.number
+        others = [member for member in questions if member != own]
 
-        def start(resume: Callable[[Answers], None]) -> None:
-            found: list[Answers] = []
+        def ask_others(resume: Callable[[Answers], None]) -> None:
+            gather = GatherOperation(peers, timeout_ms + peers.patience_ms(others), resume)
+            gather.send({member: questions[member](gather.id) for member in others})
 
-            def on_answers(answers: Answers) -> None:
-                found.append(answers)
-                if len(found) == 2:
-                    resume(found[0] | found[1])
+        async def ask_self() -> Answers:
+            return {own: await self._answer(questions[own](0))} if own in questions else {}
 
-            others = [member for member in members if member != own]
-            gather = GatherOperation(peers, timeout_ms + peers.patience_ms(others), on_answers)
-            gather.send({member: question(gather.id, member) for member in others})
-            if own in members:
-                self._answer(question(gather.id, own), lambda reply: on_answers({own: reply}))
-            else:
-                on_answers({})
+        waits: list[Wait[Answers]] = [Wait(ask_others), Wait(partial(run, ask_self()))]
+        theirs, mine = await together(waits)
+        return theirs | mine
 
-        return Wait(start)
-
-    def _on_question(self, member: int, message: Question, age_ms: float) -> None:
-        self._answer(message, partial(self._ports.transport.send, member))
-
-    def _answer(self, message: Question, reply: Callable[[PeerMessage], object]) -> None:
+    async def _answer(self, message: Question) -> PeerMessage:
         share = self._shares.get(message.snapshot)
         if share is not None:
             share.used_ms = self._ports.clock.monotonic_ms()
         if isinstance(message, SnapshotRead):
-            reply(_read(None if share is None else share.pin, message))
-        elif share is not None and message.stage == PIN:
-            self._node.storage.tails.when_applied(share.bucket, partial(self._on_applied, share, message, reply))
-        elif share is not None:
-            reply(self._step(share, message))
-        elif message.stage != DRAIN:
-            reply(SnapshotReply(message.id, Status.ABSENT))
-        elif not self.admits(message.bucket):
-            reply(SnapshotReply(message.id, Status.OVERLOADED))
-        else:
-            self._begin(message.snapshot, message.bucket)
-            self._pause.drain_for(message.snapshot, partial(self._on_drained, message.id, reply))
-
-    def _on_applied(
-        self, share: _Share, message: SnapshotStep, reply: Callable[[PeerMessage], object], is_applied: bool
-    ) -> None:
-        reply(self._step(share, message) if is_applied else SnapshotReply(message.id, Status.NOT_READY))
-
-    def _on_drained(self, question: int, reply: Callable[[PeerMessage], object], _: None) -> None:
-        reply(SnapshotReply(question, Status.OK, self._pause.is_drained))
+            return _read(None if share is None else share.pin, message)
+        if share is not None:
+            if message.stage == PIN and not await self._node.storage.tails.applied(share.bucket):
+                return SnapshotReply(message.id, Status.NOT_READY)
+            return self._step(share, message)
+        if message.stage != DRAIN:
+            return SnapshotReply(message.id, Status.ABSENT)
+        if not self.admits(message.bucket):
+            return SnapshotReply(message.id, Status.OVERLOADED)
+        self._begin(message.snapshot, message.bucket)
+        return SnapshotReply(message.id, Status.OK, await self._pause.drain_for(message.snapshot))
 
     def _update_rest(self) -> None:
         """Update the rest that this member owes for its pauses. Call this before a pause begins or ends."""

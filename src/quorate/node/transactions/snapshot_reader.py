@@ -203,9 +203,8 @@ class SnapshotReader:
             raise _Lost(Failure("unavailable", "too many transactions were unfinished at the time of the snapshot"))
 
     async def _read(self, asked: dict[int, Spans]) -> dict[int, SnapshotRows]:
-        answers = await self._pins.ask(
-            list(asked), lambda id, one: SnapshotRead(id, self._number, asked[one]), _READ_MS
-        )
+        reads = {member: partial(SnapshotRead, snapshot=self._number, spans=spans) for member, spans in asked.items()}
+        answers = await self._pins.ask(reads, _READ_MS)
         for member in asked:
             if member not in answers or answers[member].status != Status.OK:
                 self._abstains.pop(member, None)

@@ -18,7 +18,7 @@ from quorate.base.keyspace import bucket_epoch_of, storage_key
 from quorate.base.limits import BACKUP_DRAIN_MS_MAX
 from quorate.dynamo.gossip.answers import Answers
 from quorate.net.messages import Status
-from quorate.net.waits import Wait
+from quorate.net.waits import run
 from quorate.node.consensus.registers import is_majority
 from quorate.node.context import NodeContext
 from quorate.node.transactions.backup_pause import BackupPause
@@ -36,7 +36,7 @@ from quorate.node.transactions.snapshots import (
     SNAPSHOT_REST_FACTOR,
     SNAPSHOTS_MAX,
 )
-from quorate.node.transactions.trace_survey import Replies, ask_for_traces
+from quorate.node.transactions.trace_survey import traces_of
 
 _STEP_MS: Final = BACKUP_DRAIN_MS_MAX + 500
 _RENEW_MS: Final = SNAPSHOT_LEASE_MS / 6
@@ -98,7 +98,7 @@ class SnapshotService:
         if not view.serves:
             return True
         others = list(filter(node.peers.usable, view.other_numbers))
-        replies = await Wait[Replies](partial(ask_for_traces, node.peers, others))
+        replies = await traces_of(node.peers, others)
         stored, registers = view.bucket_epochs.live(bucket), node.storage.registers
         notes = [registers.traced.traces(), *[reply.traces for reply in replies.values()]]
         if any(stored in one.buckets or bucket_epoch_of(stored) < one.all_before for one in notes):
@@ -134,13 +134,14 @@ class SnapshotService:
         reader = SnapshotReader(self._node, self._pins, number, bucket, pinned, now_ms)
         return reader.uncovered() or reader
 
-    def _step(
+    async def _step(
         self, members: list[int], number: int, stage: int, stored: bytes = b"", paused: list[int] | None = None
-    ) -> Wait[Answers]:
-        return self._pins.ask(members, lambda id, _: SnapshotStep(id, number, stage, stored, paused or []), _STEP_MS)
+    ) -> Answers:
+        step = partial(SnapshotStep, snapshot=number, stage=stage, bucket=stored, members=paused or [])
+        return await self._pins.ask(dict.fromkeys(members, step), _STEP_MS)
 
     def _tell(self, members: list[int], number: int, stage: int) -> None:
-        self._step(members, number, stage).start(lambda _: None)
+        run(self._step(members, number, stage))
 
     def _renew(self, number: int) -> None:
         reader = self._open.get(number)

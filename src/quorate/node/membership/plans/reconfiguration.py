@@ -22,7 +22,7 @@ from quorate.base.plain_text import shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, side_of
-from quorate.net.waits import Wait, pause, run
+from quorate.net.waits import pause, run
 from quorate.node.component import Component, Reply, run_command
 from quorate.node.context import NodeContext
 from quorate.node.membership.candidates import Candidates, as_member
@@ -128,7 +128,7 @@ class Reconfiguration(Component):
         numbers = self._lost_members(lost)
         if not even_if_running:
             await self._check_stopped(numbers, "Use `quorate leave`, or stop it first")
-        survey = await Wait[Survey](partial(self._survey.take, numbers, remedy))
+        survey = await self._survey.take(numbers, remedy)
         after, cost = _forced_with_cost(of_value(self._rings.chain.ring), numbers, remedy)
         if failure := await self._decisions.force(_checked(after, survey, remedy)):
             return failure
@@ -143,13 +143,13 @@ class Reconfiguration(Component):
         numbers = self._lost_members(lost)
         after, cost = _forced_with_cost(self._view.metadata, numbers, remedy)
         remedied(after, remedy)
-        blocked = refusal(after, await Wait[Survey](partial(self._survey.take, numbers, remedy)), remedy)
+        blocked = refusal(after, await self._survey.take(numbers, remedy), remedy)
         return Admin({**cost, "blocked": blocked} if blocked else cost)
 
-    def _survey_for(self, change: MembershipChange) -> Wait[Survey]:
+    async def _survey_for(self, change: MembershipChange) -> Survey:
         change.check()
         lost = self._members_meant(change) if change.stopped and change.kind in ("leave", "replace") else []
-        return Wait(partial(self._survey.take, lost, change.remedy))
+        return await self._survey.take(lost, change.remedy)
 
     def _lost_members(self, lost: list[str]) -> list[int]:
         """Return the member numbers for the names in `lost`. Raises `CallerError` if there are none, or one is this
