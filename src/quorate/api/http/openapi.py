@@ -82,7 +82,7 @@ def _operation(route: Route, answers: list[Answer], schemas: dict[Any, Document]
         "operationId": route.name,
         "summary": route.summary,
         "tags": [route.group],
-        "parameters": [_parameter(parameter) for parameter in route.parameters],
+        "parameters": [_parameter(parameter) for parameter in (*route.in_path, *route.parameters)],
         "responses": {str(answer.status): _answer(answer, schemas) for answer in answers},
     }
     if route.open:

@@ -35,6 +35,7 @@ from quorate.base.limits import (
 )
 from quorate.data.keys import check_element_name
 from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.node.indexes.declarations import NAME_CHARACTERS_MAX
 from quorate.node.reports.local_control import ACTIONS
 from quorate.node.requests import AGE_MAX_MS
 from quorate.node.versions.context_tokens import decode_context
@@ -124,7 +125,7 @@ def _ttl(description: str) -> Parameter:
     return replace(seconds, convert=lambda text: 1000 * seconds.convert(text))
 
 
-def name_in_path(name: str, description: str, example: str, length_max: int = 64) -> Parameter:
+def _name_in_path(name: str, description: str, example: str, length_max: int = 64) -> Parameter:
     schema = {"type": "string", "minLength": 1, "maxLength": length_max}
     return Parameter(name, "path", description, partial(bytes.decode, errors="replace"), schema, example)
 
@@ -161,9 +162,11 @@ ELEMENT_TYPE = _choice(
 EXPECTED_TYPE = replace(
     ELEMENT_TYPE, description="The type of the value that the cell is part of. A value of another type is refused."
 )
-NODE = name_in_path("node", "The name of a node.", "n2")
-ACTION = _choice("action", "path", "The action.", ACTIONS, "pause")
-FILE = name_in_path("file", "The name of a file of the dashboard.", "app.js")
+_NODE = _name_in_path("node", "The name of a node.", "n2")
+_ACTION = _choice("action", "path", "The action.", ACTIONS, "pause")
+_FILE = _name_in_path("file", "The name of a file of the dashboard.", "app.js")
+_INDEX = _name_in_path("index", "The name of an index.", "by_city", NAME_CHARACTERS_MAX)
+IN_PATH = {parameter.name: parameter for parameter in (BUCKET, KEY, ELEMENT, _NODE, _ACTION, _FILE, _INDEX)}
 R = _number("r", "How many replicas must answer; the default is the bucket's.", 1, REPLICAS_MAX)
 W = _number("w", "How many replicas must acknowledge; the default is the bucket's.", 1, REPLICAS_MAX)
 TIMEOUT_MS = _number("timeout_ms", "Time limit in milliseconds.", 1, REQUEST_TIMEOUT_MAX_MS)

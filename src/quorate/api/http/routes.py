@@ -1,12 +1,11 @@
 """Declares every route of the HTTP interface. The same declarations route requests and generate the OpenAPI document.
 
-To add a route, write a handler, and add entries to `ROUTES` and `NEEDS`. Responses that any route can give are in
-`COMMON`.
+To add a route, write a handler, and add an entry to `ROUTES`. Responses that any route can give are in `COMMON`.
 """
 
 from __future__ import annotations
 
-from functools import cache
+from functools import cache, partial
 
 from aiohttp import web
 
@@ -71,25 +70,32 @@ _WRONG_TYPE = _problem(409, "The key holds a value of another type.")
 _ABSENT = _problem(404, "The key holds no value.", "Quorate-Context")
 _DONE = Answer(204, "Done.", headers=("Quorate-Context",))
 _UNMET = _problem(412, "The condition is not met; `siblings` has what the key holds.", "Quorate-Context")
-_GET = (*_VALUE, Answer(304, "Nothing has changed.", headers=_VALUE_HEADERS), _ABSENT, _UNAVAILABLE, _UNKNOWN)
-_PARTIAL = (
+_GET = (
+    *_VALUE,
+    Answer(304, "Nothing has changed.", headers=_VALUE_HEADERS),
     Answer(206, "The range of the value.", media=("*/*",), headers=(*_VALUE_HEADERS, "Content-Range")),
+    _ABSENT,
     _problem(412, "The condition is not met.", "Quorate-Context"),
     _problem(416, "The range is outside the value.", "Content-Range"),
 )
-_WRITE = (_DONE, _UNMET, _TOO_LARGE, _ENCODED, _UNAVAILABLE, _UNKNOWN)
+_GET_ELEMENT = (
+    Answer(200, "The cell's value.", media=("*/*",)),
+    Answer(304, "The cell exists, and If-None-Match is `*`."),
+    _problem(404, "There is no such cell."),
+    _problem(412, "If-Match has a tag, and a cell has none."),
+    _WRONG_TYPE,
+)
 _KEY_PATH = "/v1/buckets/{bucket}/keys/{key}"
 _ELEMENT_PATH = f"{_KEY_PATH}/cells/{{cell}}"
-_CONDITIONS = (p.IF_MATCH, p.IF_ABSENT_ONLY, p.IF_UNMODIFIED_SINCE)
-_RETRIES = (p.OPERATION, p.RETRY_AGE)
-_WRITE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT, p.RETURN, p.CONTEXT, *_RETRIES, *_CONDITIONS)
-_ELEMENT = Answer(200, "The cell's value.", media=("*/*",))
-_SUM = Answer(200, "The sum.", media=("text/plain",))
-_CHANGED = (_TOO_LARGE, _ENCODED, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN)
-_CHANGE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
 _INDEX_PATH = "/v1/buckets/{bucket}/indexes/{index}"
 _FEED_PATH = "/v1/buckets/{bucket}/changes"
-_INDEXES = (Answer(200, "The bucket's indexes and change feed.", IndexesDocument), _UNAVAILABLE, _UNKNOWN)
+_QUORUM = (p.W, p.TIMEOUT_MS, p.STRICT)
+_WRITE_HEADERS = (p.CONTEXT, p.OPERATION, p.RETRY_AGE, p.IF_MATCH, p.IF_ABSENT_ONLY, p.IF_UNMODIFIED_SINCE)
+_PAGE = (p.LIMIT, p.CURSOR, p.TIMEOUT_MS)
+_CHANGED = (Answer(204, "Done."), _WRONG_TYPE)
+_SUM = (Answer(200, "The sum.", media=("text/plain",)), _WRONG_TYPE)
+_INDEXES = Answer(200, "The bucket's indexes and change feed.", IndexesDocument)
+_PROPERTIES = Body("The properties that change.", buckets.BucketChanges)
 _ASSET = (
     Answer(200, "The file.", media=("text/html", "text/css", "text/javascript", "image/svg+xml"), headers=("ETag",)),
     Answer(304, "Nothing has changed.", headers=("ETag",)),
@@ -97,10 +103,34 @@ _ASSET = (
 _TO_PAGE = (Answer(308, "To the page.", media=("text/plain",), headers=("Location",)),)
 
 
-def _look(path: str, name: str, summary: str, handler: Handler, document: object, *parameters: p.Parameter) -> Route:
+def _route(
+    group: str,
+    method: str,
+    path: str,
+    name: str,
+    summary: str,
+    handler: Handler,
+    need: Need,
+    answers: tuple[Answer, ...],
+    *parameters: p.Parameter,
+    body: Body | None = None,
+) -> Route:
+    """A route that uses the store. Its `answers` get the failures of the store, and those of reading a `body`."""
+    if body is not None:
+        answers += (_TOO_LARGE, _ENCODED if body.document is None else _NO_DOCUMENT)
+    return Route(
+        method, path, name, summary, handler, need, (*answers, _UNAVAILABLE, _UNKNOWN), parameters, body, group
+    )
+
+
+_on_values, _on_buckets = partial(_route, "values"), partial(_route, "buckets")
+
+
+def _look(
+    path: str, name: str, summary: str, handler: Handler, need: Need, document: object, *parameters: p.Parameter
+) -> Route:
     """A GET route that returns a JSON document."""
-    answers = (Answer(200, summary, document), _UNAVAILABLE, _UNKNOWN)
-    return Route("GET", path, name, summary, handler, answers, parameters, group="cluster")
+    return _route("cluster", "GET", path, name, summary, handler, need, (Answer(200, summary, document),), *parameters)
 
 
 def _act(
@@ -112,13 +142,9 @@ def _act(
     result: object = reports.TransfersDocument,
 ) -> Route:
     """A route for an operator's action, which is first planned and then committed with the plan's id."""
-    answers = (
-        Answer(200, "The plan: nothing has been done yet.", plan),
-        Answer(202, "Started.", result),
-        *(_REFUSED, _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN),
-    )
+    answers = (Answer(200, "The plan: nothing has been done yet.", plan), Answer(202, "Started.", result), _REFUSED)
     body = Body("The change. Add the plan's id as `commit` to start it.", request)
-    return Route("POST", f"/v1/cluster/{kind}", kind, summary, handler, answers, body=body, group="operators")
+    return _route("operators", "POST", f"/v1/cluster/{kind}", kind, summary, handler, Need.ACTION, answers, body=body)
 
 
 async def _get_openapi(call: Call) -> web.StreamResponse:
@@ -132,166 +158,112 @@ def _openapi_document() -> openapi.Document:
 
 _HEALTH_ANSWER = Answer(200, "Yes.", health.HealthDocument)
 HEALTH = (
-    Route("GET", "/healthz", "healthz", "Is the process alive?", health.healthz, (_HEALTH_ANSWER,), group="health",
-          open=True),
-    Route("GET", "/readyz", "readyz", "Is the node ready?", health.readyz, (_HEALTH_ANSWER, _UNAVAILABLE),
+    Route("GET", "/healthz", "healthz", "Is the process alive?", health.healthz, Need.NOTHING, (_HEALTH_ANSWER,),
+          group="health", open=True),
+    Route("GET", "/readyz", "readyz", "Is the node ready?", health.readyz, Need.NOTHING, (_HEALTH_ANSWER, _UNAVAILABLE),
           group="health", open=True),
 )  # fmt: skip
 
 ROUTES: tuple[Route, ...] = (
     # Values.
-    Route(
-        "GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, (*_GET, *_PARTIAL),
-        (p.BUCKET, p.KEY, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS), group="values",
-    ),
-    Route(
-        "PUT", _KEY_PATH, "putValue", "Store a value.", values.put_value,
-        (*_VALUE, *_WRITE, _ABSENT), (p.BUCKET, p.KEY, p.TTL, *_WRITE_OPTIONS),
-        Body("The value. Its Content-Type is kept with it."), "values",
-    ),
-    Route(
-        "DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, _WRITE,
-        (p.BUCKET, p.KEY, p.W, p.TIMEOUT_MS, p.STRICT, p.CONTEXT, *_RETRIES, *_CONDITIONS),
-        group="values",
-    ),
-    Route(
-        "GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.", elements.get_element,
-        (_ELEMENT, Answer(304, "The cell exists, and If-None-Match is `*`."), _problem(404, "There is no such cell."),
-         _problem(412, "If-Match has a tag, and a cell has none."), _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, p.KEY, p.ELEMENT, p.EXPECTED_TYPE, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]), group="values",
-    ),
-    Route(
-        "PUT", _ELEMENT_PATH, "putCell", "Set a field or score, or add a member.", elements.put_element,
-        (Answer(204, "Done."), *_CHANGED), (p.BUCKET, p.KEY, p.ELEMENT, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_CHANGE_OPTIONS),
-        Body("The field's value, or the score. A set's member has none."), "values",
-    ),
-    Route(
-        "DELETE", _ELEMENT_PATH, "deleteCell", "Remove a field or member.", elements.delete_element,
-        (Answer(204, "Done."), *_CHANGED), (p.BUCKET, p.KEY, p.ELEMENT, p.ELEMENT_TYPE, *_CHANGE_OPTIONS),
-        group="values",
-    ),
-    Route(
-        "POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.", elements.add_to_element,
-        (_SUM, *_CHANGED), (p.BUCKET, p.KEY, p.ELEMENT, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_CHANGE_OPTIONS),
-        Body("A number."),
-        "values",
-    ),
-    Route(
-        "POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", elements.add_to_value,
-        (_SUM, *_CHANGED), (p.BUCKET, p.KEY, p.TTL_OF_ALL, *_CHANGE_OPTIONS), Body("A number."), "values",
-    ),
-    Route(
-        "POST", "/v1/buckets/{bucket}/transaction", "transact", "Write several keys atomically, if conditions hold.",
-        transactions.transact,
-        (Answer(204, "All conditions held, and all writes are done."),
-         _problem(412, "Nothing was written; `unmet` has the conditions that do not hold."), _TOO_LARGE, _NO_DOCUMENT,
-         _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET,), Body("Conditions and writes, in conflicts=none buckets.", transactions.TransactionRequest),
-        "values",
-    ),
-    # Buckets.
+    _on_values("GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, Need.READ, _GET,
+               p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS),
+    _on_values("PUT", _KEY_PATH, "putValue", "Store a value.", values.put_value, Need.WRITE,
+               (*_VALUE, _DONE, _UNMET, _ABSENT), p.TTL, *_QUORUM, p.RETURN, *_WRITE_HEADERS,
+               body=Body("The value. Its Content-Type is kept with it.")),
+    _on_values("DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, Need.WRITE,
+               (_DONE, _UNMET, _TOO_LARGE, _ENCODED), *_QUORUM, *_WRITE_HEADERS),
+    _on_values("GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.",
+               elements.get_element, Need.READ, _GET_ELEMENT,
+               p.EXPECTED_TYPE, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]),
+    _on_values("PUT", _ELEMENT_PATH, "putCell", "Set a field or score, or add a member.", elements.put_element,
+               Need.WRITE, _CHANGED, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_QUORUM,
+               body=Body("The field's value, or the score. A set's member has none.")),
+    _on_values("DELETE", _ELEMENT_PATH, "deleteCell", "Remove a field or member.", elements.delete_element, Need.WRITE,
+               (*_CHANGED, _TOO_LARGE, _ENCODED), p.ELEMENT_TYPE, *_QUORUM),
+    _on_values("POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.",
+               elements.add_to_element, Need.WRITE, _SUM, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_QUORUM,
+               body=Body("A number.")),
+    _on_values("POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", elements.add_to_value,
+               Need.WRITE, _SUM, p.TTL_OF_ALL, *_QUORUM, body=Body("A number.")),
+    _on_values("POST", "/v1/buckets/{bucket}/transaction", "transact",
+               "Write several keys atomically, if conditions hold.", transactions.transact,
+               Need.WRITE,  # The handler also checks the buckets that the body names.
+               (Answer(204, "All conditions held, and all writes are done."),
+                _problem(412, "Nothing was written; `unmet` has the conditions that do not hold.")),
+               body=Body("Conditions and writes, in conflicts=none buckets.", transactions.TransactionRequest)),
+    # Buckets. Listings that need no right show only what the user may read.
     _look("/v1/buckets", "listBuckets", "Buckets that hold keys or have properties.", buckets.list_buckets,
-          buckets.BucketsDocument, p.CURSOR, p.CONFIGURED),
-    _look("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, buckets.BucketDocument,
-          p.BUCKET),
-    Route(
-        "PUT", "/v1/buckets/{bucket}", "putBucket", "Change a bucket's properties.", buckets.put_bucket,
-        (Answer(200, "The new state.", buckets.BucketDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET,),
-        Body("The properties that change.", buckets.BucketChanges), "buckets",
-    ),
-    Route(
-        "DELETE", "/v1/buckets/{bucket}", "deleteBucket", "Delete all keys of a bucket.", buckets.delete_bucket,
-        (Answer(200, "The bucket is empty.", buckets.BucketDocument), _REFUSED, _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, p.FORCE), group="buckets",
-    ),
-    _look("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults,
+          Need.NOTHING, buckets.BucketsDocument, p.CURSOR, p.CONFIGURED),
+    _look("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, Need.READ,
+          buckets.BucketDocument),
+    _on_buckets("PUT", "/v1/buckets/{bucket}", "putBucket", "Change a bucket's properties.", buckets.put_bucket,
+                Need.ACTION, (Answer(200, "The new state.", buckets.BucketDocument),), body=_PROPERTIES),
+    _on_buckets("DELETE", "/v1/buckets/{bucket}", "deleteBucket", "Delete all keys of a bucket.", buckets.delete_bucket,
+                Need.ACTION, (Answer(200, "The bucket is empty.", buckets.BucketDocument), _REFUSED), p.FORCE),
+    _look("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults, Need.NOTHING,
           buckets.DefaultsDocument),
-    Route(
-        "PUT", "/v1/defaults", "putDefaults", "Change the defaults of all buckets.", buckets.put_defaults,
-        (Answer(200, "The new state.", buckets.DefaultsDocument), _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE, _UNKNOWN), (),
-        Body("The properties that change.", buckets.BucketChanges), "buckets",
-    ),
-    _look(
-        "/v1/buckets/{bucket}/keys", "listKeys", "A page of a bucket's keys.", buckets.list_keys, buckets.KeysDocument,
-        p.BUCKET, p.PREFIX, p.LIMIT, p.CURSOR, p.TIMEOUT_MS,
-    ),
-    _look(
-        "/v1/buckets/{bucket}/range", "getRange", "A page of the keys that share a tag, in order.", buckets.get_range,
-        buckets.RangeDocument, p.BUCKET, p.TAGGED, p.FROM, p.TO, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR,
-        p.TIMEOUT_MS,
-    ),
+    _on_buckets("PUT", "/v1/defaults", "putDefaults", "Change the defaults of all buckets.", buckets.put_defaults,
+                Need.ACTION, (Answer(200, "The new state.", buckets.DefaultsDocument),), body=_PROPERTIES),
+    _look("/v1/buckets/{bucket}/keys", "listKeys", "A page of a bucket's keys.", buckets.list_keys, Need.READ,
+          buckets.KeysDocument, p.PREFIX, *_PAGE),
+    _look("/v1/buckets/{bucket}/range", "getRange", "A page of the keys that share a tag, in order.", buckets.get_range,
+          Need.READ, buckets.RangeDocument, p.TAGGED, p.FROM, p.TO, p.REVERSE, p.WITH_VALUES, *_PAGE),
     # Indexes and change feeds.
-    Route(
-        "GET", "/v1/buckets/{bucket}/indexes", "listIndexes", "A bucket's indexes, and how far they are built.",
-        indexes.list_indexes, _INDEXES, (p.BUCKET,), group="buckets",
-    ),
-    Route(
-        "PUT", _INDEX_PATH, "putIndex", "Create an index.", indexes.put_index,
-        (*_INDEXES, _REFUSED, _TOO_LARGE, _NO_DOCUMENT), (p.BUCKET, indexes.INDEX),
-        Body("The field to index.", indexes.IndexRequest), "buckets",
-    ),
-    Route(
-        "DELETE", _INDEX_PATH, "deleteIndex", "Drop an index.", indexes.delete_index, (*_INDEXES, _REFUSED),
-        (p.BUCKET, indexes.INDEX), group="buckets",
-    ),
-    Route(
-        "GET", _INDEX_PATH, "queryIndex", "Find keys by a field's value or range.", indexes.query_index,
-        (Answer(200, "A page of keys.", indexes.QueryDocument), _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, indexes.INDEX, *indexes.CONDITIONS, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR, p.PARTIAL,
-         p.TIMEOUT_MS), group="buckets",
-    ),
-    Route(
-        "PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.turn_on, (*_INDEXES, _REFUSED), (p.BUCKET,),
-        group="buckets",
-    ),
-    Route(
-        "DELETE", _FEED_PATH, "deleteFeed", "Turn the change feed off.", feeds.turn_off, (*_INDEXES, _REFUSED),
-        (p.BUCKET,), group="buckets",
-    ),
-    Route(
-        "GET", _FEED_PATH, "getChanges", "The keys that have changed since a cursor.", feeds.get_changes,
-        (Answer(200, "A page, or server-sent events if Accept asks for them.", feeds.ChangesDocument,
-                (feeds.EVENT_STREAM,)), _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, feeds.CURSOR, feeds.LAST_EVENT, p.LIMIT, p.PARTIAL, p.TIMEOUT_MS), group="buckets",
-    ),
+    _on_buckets("GET", "/v1/buckets/{bucket}/indexes", "listIndexes", "A bucket's indexes, and how far they are built.",
+                indexes.list_indexes, Need.READ, (_INDEXES,)),
+    _on_buckets("PUT", _INDEX_PATH, "putIndex", "Create an index.", indexes.put_index, Need.ACTION,
+                (_INDEXES, _REFUSED), body=Body("The field to index.", indexes.IndexRequest)),
+    _on_buckets("DELETE", _INDEX_PATH, "deleteIndex", "Drop an index.", indexes.delete_index, Need.ACTION,
+                (_INDEXES, _REFUSED)),
+    _on_buckets("GET", _INDEX_PATH, "queryIndex", "Find keys by a field's value or range.", indexes.query_index,
+                Need.READ, (Answer(200, "A page of keys.", indexes.QueryDocument),),
+                *indexes.CONDITIONS, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR, p.PARTIAL, p.TIMEOUT_MS),
+    _on_buckets("PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.turn_on, Need.ACTION,
+                (_INDEXES, _REFUSED)),
+    _on_buckets("DELETE", _FEED_PATH, "deleteFeed", "Turn the change feed off.", feeds.turn_off, Need.ACTION,
+                (_INDEXES, _REFUSED)),
+    _on_buckets("GET", _FEED_PATH, "getChanges", "The keys that have changed since a cursor.", feeds.get_changes,
+                Need.READ,
+                (Answer(200, "A page, or server-sent events if Accept asks for them.", feeds.ChangesDocument,
+                        (feeds.EVENT_STREAM,)),),
+                feeds.CURSOR, feeds.LAST_EVENT, p.LIMIT, p.PARTIAL, p.TIMEOUT_MS),
     # The dashboard's key browser and command line.
     _look("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
-          entries.list_entries, entries.EntriesDocument, p.BUCKET, p.PREFIX, entries.MATCH, p.LIMIT, p.CURSOR,
-          p.TIMEOUT_MS),
+          entries.list_entries, Need.READ, entries.EntriesDocument, p.PREFIX, entries.MATCH, *_PAGE),
     _look("/v1/entries", "findEntries", "A page of keys of all buckets, by their Redis names.", entries.find_entries,
-          entries.EntriesDocument, entries.MATCH, p.LIMIT, p.CURSOR, p.TIMEOUT_MS),
+          Need.NOTHING, entries.EntriesDocument, entries.MATCH, *_PAGE),
     _look("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.", entries.get_entry,
-          entries.EntryDocument, p.BUCKET, entries.KEY, entries.AFTER, entries.CONTAINS, entries.REVERSE, p.LIMIT,
+          Need.READ, entries.EntryDocument, entries.KEY, entries.AFTER, entries.CONTAINS, entries.REVERSE, p.LIMIT,
           p.TIMEOUT_MS),
-    Route(
-        "POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
-        (Answer(204, "Done."), _problem(412, "Nothing was written: the key is not as the edit expects."), _TOO_LARGE,
-         _NO_DOCUMENT, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, entries.KEY), Body("The edit.", entries.EditRequest), "values",
-    ),
-    Route(
-        "POST", "/v1/commands", "runCommands", "Run Redis commands that do not block.", commands.run_commands,
-        (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _NO_DOCUMENT,
-         _UNAVAILABLE), (), Body("The commands.", commands.CommandsRequest), "values",
-    ),
+    _on_values("POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
+               Need.WRITE, (*_CHANGED, _problem(412, "Nothing was written: the key is not as the edit expects.")),
+               entries.KEY, body=Body("The edit.", entries.EditRequest)),
+    Route("POST", "/v1/commands", "runCommands", "Run Redis commands that do not block.", commands.run_commands,
+          Need.NOTHING,  # The Redis server checks each command.
+          (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _NO_DOCUMENT,
+           _UNAVAILABLE), (), Body("The commands.", commands.CommandsRequest), "values"),
     # The cluster.
-    _look("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster,
+    _look("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, Need.ADMIN,
           reports.ClusterDocument),
-    _look("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, reports.RingDocument),
+    _look("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, Need.NOTHING,
+          reports.RingDocument),
     _look("/v1/cluster/staleness", "getStaleness", "How soon reads see writes, from this node's measurements.",
-          cluster.get_staleness, reports.StalenessDocument, p.OF_BUCKET),
-    _look("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, reports.MembersDocument),
-    _look("/v1/cluster/transfers", "getTransfers", "The change in progress.", cluster.get_transfers,
+          cluster.get_staleness, Need.ADMIN, reports.StalenessDocument, p.OF_BUCKET),
+    _look("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, Need.ADMIN,
+          reports.MembersDocument),
+    _look("/v1/cluster/transfers", "getTransfers", "The change in progress.", cluster.get_transfers, Need.ADMIN,
           reports.TransfersDocument),
-    _look("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, reports.HintsDocument),
-    _look("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair,
+    _look("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, Need.ADMIN,
+          reports.HintsDocument),
+    _look("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, Need.ADMIN,
           reports.RepairDocument),
-    _look("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, TopDocument),
+    _look("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, Need.ADMIN,
+          TopDocument),
     _look("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", cluster.get_history,
-          HistoryDocument, p.SINCE_MS),
-    _look("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where,
-          reports.WhereDocument, p.BUCKET, p.KEY),
+          Need.ADMIN, HistoryDocument, p.SINCE_MS),
+    _look("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where, Need.READ,
+          reports.WhereDocument),
     _act("join", "Join a candidate.", actions.join, actions.JoinRequest),
     _act("leave", "Remove a member.", actions.leave, actions.LeaveRequest),
     _act("replace", "Replace a member.", actions.replace, actions.ReplaceRequest),
@@ -303,46 +275,20 @@ ROUTES: tuple[Route, ...] = (
     _act("force", "Continue without a lost majority.", actions.force, actions.ForceRequest, actions.IntentDocument),
     # Monitoring.
     *HEALTH,
-    Route("GET", "/metrics", "metrics", "This node's metrics, for Prometheus.", health.get_metrics,
+    Route("GET", "/metrics", "metrics", "This node's metrics, for Prometheus.", health.get_metrics, Need.NOTHING,
           (Answer(200, "All series, in the text format.", media=("text/plain",)),), group="health"),
-    # The dashboard.
-    Route("GET", "/", "root", "To the dashboard.", dashboard.go_to_page, _TO_PAGE, group="dashboard"),
-    Route("GET", "/ui", "ui", "To the dashboard.", dashboard.go_to_page, _TO_PAGE, group="dashboard"),
-    Route("GET", "/ui/", "dashboard", "The dashboard.", dashboard.get_asset, _ASSET, group="dashboard"),
-    Route("GET", "/ui/{file}", "dashboardFile", "A file of the dashboard.", dashboard.get_asset,
-          (*_ASSET, _problem(404, "There is no such file.")), (p.FILE,), group="dashboard"),
-    Route("GET", "/v1/local", "getLocal", "The nodes of `quorate up`; empty in other clusters.",
-          cluster.get_local, (Answer(200, "The nodes.", LocalNodes), _UNAVAILABLE), group="local"),
-    Route(
-        "POST", "/v1/local/{node}/{action}", "actLocally", "Inject or undo a fault on a local node.",
-        cluster.act_locally,
-        (Answer(200, "Done.", LocalNodes), _problem(404, "No such node can be controlled here."), _REFUSED, _TOO_LARGE,
-         _NO_DOCUMENT, _UNAVAILABLE),
-        (p.NODE, p.ACTION), Body("An empty document.", cluster.EmptyRequest), "local",
-    ),
-    Route("GET", "/openapi.json", "openapi", "This document.", _get_openapi,
+    # The dashboard, which gets its data from other routes.
+    Route("GET", "/", "root", "To the dashboard.", dashboard.go_to_page, Need.NOTHING, _TO_PAGE, group="dashboard"),
+    Route("GET", "/ui", "ui", "To the dashboard.", dashboard.go_to_page, Need.NOTHING, _TO_PAGE, group="dashboard"),
+    Route("GET", "/ui/", "dashboard", "The dashboard.", dashboard.get_asset, Need.NOTHING, _ASSET, group="dashboard"),
+    Route("GET", "/ui/{file}", "dashboardFile", "A file of the dashboard.", dashboard.get_asset, Need.NOTHING,
+          (*_ASSET, _problem(404, "There is no such file.")), group="dashboard"),
+    Route("GET", "/v1/local", "getLocal", "The nodes of `quorate up`; empty in other clusters.", cluster.get_local,
+          Need.ADMIN, (Answer(200, "The nodes.", LocalNodes), _UNAVAILABLE), group="local"),
+    Route("POST", "/v1/local/{node}/{action}", "actLocally", "Inject or undo a fault on a local node.",
+          cluster.act_locally, Need.ACTION,
+          (Answer(200, "Done.", LocalNodes), _problem(404, "No such node can be controlled here."), _REFUSED,
+           _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE), (), Body("An empty document.", cluster.EmptyRequest), "local"),
+    Route("GET", "/openapi.json", "openapi", "This document.", _get_openapi, Need.NOTHING,
           (Answer(200, "An OpenAPI 3.1 document.", dict),), group="health"),
 )  # fmt: skip
-
-NEEDS: dict[str, Need] = {
-    **dict.fromkeys(("getValue", "getCell", "listKeys", "getRange", "getBucket", "getWhere"), Need.READ),
-    **dict.fromkeys(("putValue", "deleteValue", "putCell", "deleteCell", "addToCell", "addToValue"), Need.WRITE),
-    **dict.fromkeys(("listEntries", "getEntry"), Need.READ),
-    "editEntry": Need.WRITE,
-    **dict.fromkeys(("listIndexes", "queryIndex", "getChanges"), Need.READ),
-    **dict.fromkeys(("putIndex", "deleteIndex", "putFeed", "deleteFeed"), Need.ACTION),
-    "transact": Need.WRITE,  # Its handler also checks the buckets that the body names.
-    **dict.fromkeys(("listBuckets", "findEntries"), Need.NOTHING),  # They list only what the user may read.
-    "runCommands": Need.NOTHING,  # The Redis server checks each command.
-    **dict.fromkeys(("getDefaults", "getRing", "metrics", "openapi"), Need.NOTHING),
-    # The page gets its data from other routes.
-    **dict.fromkeys(("root", "ui", "dashboard", "dashboardFile"), Need.NOTHING),
-    **dict.fromkeys(("getCluster", "getStaleness", "getMembers", "getTransfers", "getHints"), Need.ADMIN),
-    **dict.fromkeys(("getRepair", "getLocal", "getTop", "getHistory"), Need.ADMIN),
-    **dict.fromkeys(("putBucket", "deleteBucket", "putDefaults", "actLocally"), Need.ACTION),
-    **dict.fromkeys(("join", "leave", "replace", "weight", "relocate", "repair", "abort", "force"), Need.ACTION),
-}
-"""The required right, by the route's name. `READ` and `WRITE` refer to the bucket in the route's path.
-
-A route that is missing here requires an admin, and fails a test. The right is checked before the handler runs, so a
-refusal reveals nothing about what a bucket holds."""

@@ -7,13 +7,15 @@ segments (see `parameters`), and the first path that matches wins. HEAD is route
 from __future__ import annotations
 
 import re
+from functools import cached_property
 from typing import Any
 
 import msgspec
 
 from quorate.api.http.call import Handler
-from quorate.api.http.parameters import Parameter
+from quorate.api.http.parameters import IN_PATH, Parameter
 from quorate.api.http.problems import Problem
+from quorate.data.rights import Need
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -36,18 +38,22 @@ class Body(msgspec.Struct, frozen=True):
     """The type of the JSON document, or None if the body can be any bytes."""
 
 
-class Route(msgspec.Struct, frozen=True):
+class Route(msgspec.Struct, frozen=True, dict=True):
     """One method on one path, with its handler and its documentation."""
 
     method: str
     path: str
-    """The path, in which `{name}` stands for a parameter."""
+    """The path, in which `{name}` stands for one of `parameters.IN_PATH`."""
     name: str
     """The `operationId` in the OpenAPI document."""
     summary: str
     handler: Handler
+    need: Need
+    """The required right. `READ` and `WRITE` refer to the bucket in the path. It is checked before the handler runs, so
+    a refusal reveals nothing about what a bucket holds."""
     answers: tuple[Answer, ...]
     parameters: tuple[Parameter, ...] = ()
+    """The parameters in the query and in headers."""
     body: Body | None = None
     group: str = ""
     open: bool = False
@@ -57,29 +63,32 @@ class Route(msgspec.Struct, frozen=True):
     def changes(self) -> bool:
         return self.method not in ("GET", "HEAD")
 
+    @cached_property
+    def in_path(self) -> list[Parameter]:
+        return [IN_PATH[name] for name in re.findall(r"{(\w+)}", self.path)]
 
-class Compiled(msgspec.Struct, frozen=True):
-    """A route with its parameters grouped by where they appear in a request."""
+    @cached_property
+    def in_query(self) -> dict[str, Parameter]:
+        return {parameter.name: parameter for parameter in self.parameters if parameter.place == "query"}
 
-    route: Route
-    path: tuple[Parameter, ...]
-    query: dict[str, Parameter]
-    headers: tuple[Parameter, ...]
+    @cached_property
+    def in_headers(self) -> list[Parameter]:
+        return [parameter for parameter in self.parameters if parameter.place == "header"]
 
 
 class Router:
     def __init__(self, routes: tuple[Route, ...]) -> None:
-        self._paths: dict[str, dict[str, Compiled]] = {}
+        self._paths: dict[str, dict[str, Route]] = {}
         """The routes by the regular expression of their path, and then by method."""
         for route in routes:
             segments = ["([^/]*)" if one.startswith("{") else re.escape(one) for one in route.path.split("/")]
             methods = self._paths.setdefault("/".join(segments), {})
             assert route.method not in methods, "one route for each method of a path"
-            methods[route.method] = compile_route(route)
+            methods[route.method] = route
             if route.method == "GET":
                 methods["HEAD"] = methods["GET"]
 
-    def find(self, method: str, path: str) -> tuple[Compiled, tuple[str, ...]]:
+    def find(self, method: str, path: str) -> tuple[Route, tuple[str, ...]]:
         """The route for an undecoded `path` without its query, and the segments that are its parameters. Raises
         `Problem`."""
         for pattern, methods in self._paths.items():
@@ -90,13 +99,3 @@ class Router:
                 detail = f"{method[:16]} is not for this resource; there are: {allowed}"
                 raise Problem("method-not-allowed", detail, {"Allow": allowed})
         raise Problem("not-found", "unknown path. /openapi.json lists all calls. Write a slash within a key as %2F")
-
-
-def compile_route(route: Route) -> Compiled:
-    """Group a route's parameters by where they appear. Path parameters keep the order of the path."""
-    in_path = {parameter.name: parameter for parameter in route.parameters if parameter.place == "path"}
-    names = [segment[1:-1] for segment in route.path.split("/") if segment.startswith("{")]
-    assert names == list(in_path), "a route declares the parameters of its path, in their order"
-    query = {parameter.name: parameter for parameter in route.parameters if parameter.place == "query"}
-    headers = tuple(parameter for parameter in route.parameters if parameter.place == "header")
-    return Compiled(route, tuple(in_path.values()), query, headers)

@@ -27,8 +27,8 @@ from quorate.api.http.guard import credentials_in, login_problem
 from quorate.api.http.handlers.conditions import refuse_ignored_fields
 from quorate.api.http.parameters import Parameter, parse_query, unescape
 from quorate.api.http.problems import Problem
-from quorate.api.http.routes import NEEDS, ROUTES
-from quorate.api.http.routing import Compiled, Route, Router
+from quorate.api.http.routes import ROUTES
+from quorate.api.http.routing import Route, Router
 from quorate.api.logins import NOBODY, Login, Outcome, Refusal
 from quorate.base import limits
 from quorate.base.errors import CallerError
@@ -181,19 +181,18 @@ class HttpServer(ServerState, web.Server):
                 connection.release()
         # Use the raw path, because `request.path` is already percent-decoded.
         path, _, query = request.raw_path.partition("?")
-        compiled, segments, login = await self._find(connection, request, path)
-        route = compiled.route
+        route, segments, login = await self._find(connection, request, path)
         if route.changes:
             self.guard.check_origin(headers.get("Origin"), headers.get("Host", ""))
         values = {
             parameter.name: parameter.convert(unescape(segment))
-            for parameter, segment in zip(compiled.path, segments, strict=True)
+            for parameter, segment in zip(route.in_path, segments, strict=True)
         }
-        need = Need.NOTHING if route.open else NEEDS.get(route.name, Need.ADMIN)
+        need = Need.NOTHING if route.open else route.need
         call = Call(self, connection, request, request_id, values, need, login)
         call.check_right(need, values.get("bucket", b""))
-        call.options = parse_query(query, compiled.query)
-        for parameter in compiled.headers:
+        call.options = parse_query(query, route.in_query)
+        for parameter in route.in_headers:
             _take_header(call, parameter)
         if route.changes:
             refuse_ignored_fields(call)
@@ -224,14 +223,14 @@ class HttpServer(ServerState, web.Server):
 
     async def _find(
         self, connection: HttpConnection, request: web.BaseRequest, path: str
-    ) -> tuple[Compiled, tuple[str, ...], Login]:
+    ) -> tuple[Route, tuple[str, ...], Login]:
         """Authenticate a request and find its route. An unauthenticated client does not learn which routes exist."""
         try:
             found = self._router.find(request.method, path)
         except Problem:
             await self._let_in(connection, request)
             raise
-        return *found, NOBODY if found[0].route.open else await self._let_in(connection, request)
+        return *found, NOBODY if found[0].open else await self._let_in(connection, request)
 
     async def _let_in(self, connection: HttpConnection, request: web.BaseRequest) -> Login:
         """Authenticate a request, or raise `Problem`. If the cluster has no password, the request's host name is

@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from quorate.api.http.routes import NEEDS, ROUTES
+from quorate.api.http.routes import ROUTES
 from quorate.api.logins import FREE_FAILURES
 from quorate.data.rights import Need
 from quorate.node.users.users import User
@@ -16,11 +16,8 @@ from tests.unit.user_examples import PASSWORD, SHOP, basic, hashed, user
 JSON = "application/json"
 
 
-def test_every_call_has_a_declared_right() -> None:
-    names = {route.name for route in ROUTES if not route.open}
-    assert names - set(NEEDS) == set(), "declare in api/http/routes.py what these calls need"
-    assert set(NEEDS) - names == set(), "there are no such calls"
-    unchecked = [route.name for route in ROUTES if NEEDS.get(route.name) is Need.NOTHING and route.changes]
+def test_every_change_needs_a_right() -> None:
+    unchecked = [route.name for route in ROUTES if route.need is Need.NOTHING and route.changes]
     assert unchecked == ["runCommands"], "only this call has its rights checked elsewhere (test_commands.py)"
 
 
@@ -28,7 +25,7 @@ def test_every_call_has_a_declared_right() -> None:
 @pytest.mark.parametrize("route", [route for route in ROUTES if not route.open], ids=lambda route: route.name)
 def test_each_call_asks_for_its_right(route: object) -> None:
     """An application calls everything there is, for a bucket of another one."""
-    method, name, path = route.method, route.name, route.path  # type: ignore[attr-defined]
+    method, need, path = route.method, route.need, route.path  # type: ignore[attr-defined]
     for parameter, value in (("bucket", "payroll"), ("key", "boss"), ("node", "n1"), ("action", "kill"), ("file", "x")):
         path = path.replace("{" + parameter + "}", value)
 
@@ -40,7 +37,7 @@ def test_each_call_asks_for_its_right(route: object) -> None:
         await http.ask("PUT", "/v1/buckets/payroll/keys/boss", b"9999", {"Authorization": "Bearer sesame"})
         before = len(http.store.requests)
         replies.append(await http.ask(method, path, body, headers))
-        if NEEDS[name] is Need.NOTHING:
+        if need is Need.NOTHING:
             assert replies[0].status not in (401, 403)
             return
         assert [reply.status for reply in replies] == [403, 403]

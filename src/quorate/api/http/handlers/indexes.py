@@ -11,11 +11,10 @@ from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, ask, json_answer
 from quorate.api.http.documents import RangeEntry
 from quorate.api.http.handlers.buckets import entries_of
-from quorate.api.http.parameters import Parameter, name_in_path
+from quorate.api.http.parameters import Parameter
 from quorate.data import indexes
-from quorate.node.indexes.declarations import NAME_CHARACTERS_MAX, Index, IndexChange, IndexType
+from quorate.node.indexes.declarations import Index, IndexChange, IndexType
 
-INDEX = name_in_path("index", "The name of an index.", "by_city", NAME_CHARACTERS_MAX)
 CONDITIONS = (
     Parameter("value", "query", "Only keys whose field has this value."),
     Parameter("from", "query", "Lower bound of the field, inclusive."),

@@ -54,7 +54,7 @@ class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     """The id of the plan that the same request returned without `commit`."""
 
 
-class JoinRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class JoinRequest(Request, frozen=True, kw_only=True):
     """Join a candidate to the cluster, or all candidates in a region."""
 
     node: NodeName | msgspec.UnsetType = msgspec.UNSET
@@ -62,7 +62,7 @@ class JoinRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True
     """A region whose candidates all join. Give either this or `node`."""
 
 
-class Loses(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class Loses(Request, frozen=True, kw_only=True):
     """An action that gives up members' data. If transactions could remain half-applied, it needs one of these
     fields."""
 
@@ -72,7 +72,7 @@ class Loses(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Keep all keys, even if some transactions are half-applied."""
 
 
-class _Removal(Loses, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class _Removal(Loses, frozen=True, kw_only=True):
     stopped: bool = False
     """The member has stopped permanently, and data that only it holds is given up. This is refused if the member
     answers."""
@@ -80,7 +80,7 @@ class _Removal(Loses, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """With `stopped`, proceed even if the member answers."""
 
 
-class LeaveRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class LeaveRequest(_Removal, frozen=True, kw_only=True):
     """Remove a member, or all members in a region."""
 
     node: NodeName | msgspec.UnsetType = msgspec.UNSET
@@ -88,21 +88,21 @@ class LeaveRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     """A region whose members all leave. Give either this or `node`."""
 
 
-class ReplaceRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ReplaceRequest(_Removal, frozen=True, kw_only=True):
     """Replace a member with a candidate."""
 
     node: NodeName
     by: NodeName
 
 
-class WeightRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class WeightRequest(Request, frozen=True, kw_only=True):
     """Change a member's share of the data."""
 
     node: NodeName
     weight: Weight
 
 
-class RelocateRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class RelocateRequest(Request, frozen=True, kw_only=True):
     """Change a member's host or zone."""
 
     node: NodeName
@@ -110,18 +110,18 @@ class RelocateRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=
     zone: Label = ""
 
 
-class RepairRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class RepairRequest(Request, frozen=True, kw_only=True):
     """Compare this node's replicas with all others, now."""
 
     bucket: str | None = None
     """Repair only this bucket."""
 
 
-class AbortRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class AbortRequest(Request, frozen=True, kw_only=True):
     """Abort the change in progress."""
 
 
-class ForceRequest(Loses, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ForceRequest(Loses, frozen=True, kw_only=True):
     """Remove permanently lost members without a majority."""
 
     lost: Annotated[list[NodeName], msgspec.Meta(min_length=1, max_length=MEMBERS_MAX)]

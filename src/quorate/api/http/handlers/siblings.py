@@ -56,7 +56,7 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
     headers["Quorate-Context"] = token
     headers["ETag"] = f'"{tag}"'
     modified_ms = max([sibling.time for sibling in siblings]) >> 16
-    headers["Last-Modified"] = http_date(modified_ms)
+    headers["Last-Modified"] = http_date(modified_ms // 1000)
     # The conditions of a write apply to the old value, and not to the new one that `?return=value` sends.
     options = call.options if call.request.method in ("GET", "HEAD") else {}
     if len(siblings) > 1:
@@ -115,9 +115,10 @@ def multipart_body(siblings: list[Sibling], boundary: str) -> bytes:
     """Encode all siblings as a multipart body, each with its content type and time (RFC 2046, §5.1)."""
     pieces: list[bytes] = []
     for sibling in siblings:
+        written = http_date((sibling.time >> 16) // 1000)
         head = (
             f"--{boundary}\r\nContent-Type: {sibling.content_type.strip() or CONTENT_TYPE_DEFAULT}\r\n"
-            f"Last-Modified: {http_date(sibling.time >> 16)}\r\nContent-Length: {len(sibling.value)}\r\n\r\n"
+            f"Last-Modified: {written}\r\nContent-Length: {len(sibling.value)}\r\n\r\n"
         )
         pieces += [head.encode(), sibling.value, b"\r\n"]
     pieces.append(f"--{boundary}--\r\n".encode())
@@ -133,13 +134,8 @@ def boundary_of(tag: str, siblings: list[Sibling]) -> str:
 
 
 @lru_cache(maxsize=1024)
-def _date_of_second(second: int) -> str:
-    return formatdate(second, usegmt=True)
-
-
-def http_date(unix_ms: int) -> str:
-    """Format a time for an HTTP header, in whole seconds."""
-    return _date_of_second(unix_ms // 1000)
+def http_date(unix_s: int) -> str:
+    return formatdate(unix_s, usegmt=True)
 
 
 def _tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
