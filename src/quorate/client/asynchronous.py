@@ -15,15 +15,15 @@ from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set,
 from quorate.client.asynchronous_indexes import Changes, Index, ask_indexes, paged, set_feed
 from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
-from quorate.client.calls import Calls
+from quorate.client.calls import Calls, document, patiently
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.connections.tls import without_scheme
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
-from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
+from quorate.client.values import Codec, Got, got_of_reply, merged_value, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.credentials import credentials
-from quorate.client.wire.protocol import Command, Safety
+from quorate.client.wire.protocol import Command
 from quorate.dynamo.ring.ring import Ring
 
 T = TypeVar("T")
@@ -31,6 +31,11 @@ KeyT = TypeVar("KeyT", bound=Key)
 
 _CONVERSION_POLL_S = 0.1
 _CONVERSION_POLLS_MAX = 6_000
+_RETURNED_NONE = "the function given to update returned None: return the new value, or delete the key"
+_ALWAYS_OUTRUN = (
+    "the update was not done: other clients have changed the key before each attempt could write. Repeat it, allow "
+    "more time with timeout_ms, or use a counter"
+)
 
 
 class Client:
@@ -74,28 +79,27 @@ class Client:
 
     async def status(self) -> dict[str, Any]:
         """Return the state of the cluster as one node sees it, with a report from every reachable node."""
-        return await _document(self._calls, commands.status_command())
+        return await document(self._calls, commands.read_command("KV.STATUS"))
 
     async def ring(self) -> Ring:
         """Fetch the current ring, which shows the owner of each partition for reads."""
-        command = commands.ring_command(None)
-        reply = await self._calls.execute(command, b"", commands.patient_ms(self._calls.timeout_ms))
-        return commands.ring_of_reply(reply)[0]
+        return commands.ring_of_reply(await patiently(self._calls, commands.ring_command(None)))[0]
 
     async def where(self, bucket: str | bytes, key: Key) -> dict[str, Any]:
         """Return a key's slot, partition and preference list, and what each replica currently stores for it."""
-        return await _document(self._calls, commands.where_command(commands.bucket_of(bucket), key))
+        return await document(self._calls, commands.where_command(commands.bucket_of(bucket), key))
 
     async def buckets(self) -> dict[str, Any]:
         """Return the properties of each bucket that has any set, by name."""
-        return await _document(self._calls, commands.buckets_command())
+        return await document(self._calls, commands.read_command("KV.BUCKETS"))
 
     async def bucket_sizes(self) -> dict[str, dict[str, int]]:
         """Return the estimated `keys` and `bytes` of each bucket that holds data, by name. Raises `Unavailable`."""
         sizes: dict[str, dict[str, int]] = {}
         cursor: Any = ""
         while cursor is not None:
-            page = await _document(self._calls, commands.sizes_command(cursor))
+            options = [b"CURSOR", cursor.encode()] if cursor else []
+            page = await document(self._calls, commands.read_command("KV.SIZES", *options))
             if not page["complete"]:
                 raise Unavailable("some partitions have no reachable replica, so buckets could be missing")
             sizes.update({one.pop("bucket"): one for one in page["buckets"]})
@@ -275,14 +279,16 @@ class Bucket:
                     got = Got("", [])
                     time.restart(monotonic() * 1000)
                 time.waited(command.waited_ms)
-                value = commands.changed(change(merged_value(got, merge)))
+                value = change(merged_value(got, merge))
+                if value is None:
+                    raise CallerError(_RETURNED_NONE)
                 try:
                     await self._replace(key, value, got.context, ttl, time)
                     return value
                 except ConditionNotMet as error:
                     pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
                     if not pause_ms:
-                        raise always_outrun(error) from None
+                        raise ConditionNotMet(_ALWAYS_OUTRUN, error.got) from None
                     await self._calls.sleep(pause_ms / 1000)
                 except Unavailable:
                     if not time.blames_crowd(monotonic() * 1000):
@@ -333,8 +339,7 @@ class Bucket:
         Only an empty cursor marks the last page: deleted keys can make any page short or empty.
         """
         command = commands.keys_command(self._name, prefix, commands.page_size(limit), cursor)
-        reply = await self._calls.execute(command, self._name, commands.patient_ms(self._calls.timeout_ms))
-        return commands.page_of_reply(reply)
+        return commands.page_of_reply(await patiently(self._calls, command, self._name))
 
     def range(
         self, prefix: Key, start: Key = "", stop: Key = "", limit: int | None = None, reverse: bool = False
@@ -357,10 +362,8 @@ class Bucket:
         cursor: str = "",
     ) -> tuple[list[tuple[str, Got]], str]:
         """Return one page of a `range`, and the cursor of the next page. An empty cursor marks the last page."""
-        size = commands.page_size(limit)
-        command = commands.range_command(self._name, prefix, start, stop, size, reverse, cursor)
-        reply = await self._calls.execute(command, self._name, commands.patient_ms(self._calls.timeout_ms))
-        return commands.range_of_reply(reply, self._codec)
+        command = commands.range_command(self._name, prefix, start, stop, commands.page_size(limit), reverse, cursor)
+        return commands.range_of_reply(await patiently(self._calls, command, self._name), self._codec)
 
     def index(self, name: str) -> Index:
         """Return the secondary index `name`. Call its `create` once, and then `query` it."""
@@ -419,7 +422,7 @@ class Bucket:
 
     async def properties(self) -> dict[str, Any]:
         """Return the bucket's properties, such as n, r, w, conflicts, ttl and durability."""
-        return await _document(self._calls, commands.bucket_command(self._name, {}))
+        return await document(self._calls, commands.bucket_command(self._name, {}))
 
     async def configure(self, /, **changes: Any) -> dict[str, Any]:
         """Change properties, such as `n=3, r=2, w=2, conflicts="lww", ttl=60`, and return all properties.
@@ -429,7 +432,7 @@ class Bucket:
         Changing `conflicts` takes longer in a large bucket. The call waits up to ten minutes for it, after which the
         result has the field "becomes". Raises `Unavailable` if the change is aborted.
         """
-        found = await _document(self._calls, commands.bucket_command(self._name, changes))
+        found = await document(self._calls, commands.bucket_command(self._name, changes))
         wanted = found.get("becomes", {}).get("conflicts") if "conflicts" in changes else None
         for _ in range(_CONVERSION_POLLS_MAX if wanted else 0):
             await self._calls.sleep(_CONVERSION_POLL_S)
@@ -441,15 +444,6 @@ class Bucket:
             if "becomes" not in found:
                 raise Unavailable("the change of conflicts was taken back, by an operator or because a member is down")
         return found
-
-
-async def _document(calls: Calls, command: Command) -> dict[str, Any]:
-    timeout_ms = commands.patient_ms(calls.timeout_ms)
-    if command.safety is Safety.ONCE:
-        # Double the limit: an attempt gets half of the call's time, and an unanswered change cannot be sent again.
-        timeout_ms = max(timeout_ms, 2 * commands.CLUSTER_TIMEOUT_MIN_MS)
-    reply = await calls.execute(command, b"", timeout_ms)
-    return commands.object_of_reply(command, reply)
 
 
 class Connecting:

@@ -43,8 +43,6 @@ class _Value:
     an increment, which might then count twice.
     """
 
-    __slots__ = ("_bucket", "_calls", "_codec", "_key", "_name")
-
     def __init__(self, calls: Calls, bucket: bytes, key: Key, codec: Codec | None = None) -> None:
         self._calls = calls
         self._bucket = bucket
@@ -99,8 +97,6 @@ class _Value:
 class Lifetime(_Value):
     """Reads and sets the TTL of a key of any type, for `Bucket.expire` and `Bucket.ttl`."""
 
-    __slots__ = ()
-
     async def change(self, seconds: Seconds | None, timeout_ms: float | None) -> None:
         ttl = seconds_of(seconds or 0)
         verb, arguments = ("EXPIRE", [ttl]) if seconds else ("PERSIST", [])
@@ -113,8 +109,6 @@ class Lifetime(_Value):
 class Counter(_Value):
     """A replicated counter. Concurrent increments all count, even on both sides of a network partition."""
 
-    __slots__ = ()
-
     async def get(self) -> Number:
         """Return the counter's value, or 0 if it does not exist."""
         return await self._run(self._command("GET", expects=bytes, also=NoneType), lambda reply: _number(reply or b"0"))
@@ -126,8 +120,6 @@ class Counter(_Value):
 
 class Map(_Value):
     """A map from fields to text, numbers or other JSON values. Changes of different fields never conflict."""
-
-    __slots__ = ()
 
     async def get(self, field: Key, default: Any = None) -> Any:
         """Return the value of `field`, or `default` if the map has no such field."""
@@ -173,8 +165,6 @@ class Map(_Value):
 class Set(_Value):
     """An unordered set. If a member is added and removed concurrently, as in a network partition, it stays."""
 
-    __slots__ = ()
-
     async def add(self, *members: Key) -> int:
         """Add `members`, and return how many of them are new."""
         return await self._change_all("SADD", [_member(member) for member in members])
@@ -196,8 +186,6 @@ class Set(_Value):
 
 class SortedSet(_Value):
     """A set whose members each have a score, and are ordered by it."""
-
-    __slots__ = ()
 
     async def get(self, member: Key) -> float | None:
         """Return the score of `member`, or None if it is not in the set."""

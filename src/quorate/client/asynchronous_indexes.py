@@ -5,32 +5,25 @@ from __future__ import annotations
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine
 from datetime import timedelta
+from decimal import Decimal
 from time import monotonic
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
-from quorate.base.errors import CallerError, QuorateError
-from quorate.client.calls import Calls
-from quorate.client.values import Codec, Got
-from quorate.client.wire import commands
-from quorate.client.wire.index_commands import (
-    Change,
-    Value,
-    changes_command,
-    changes_of_reply,
-    feed_command,
-    hits_of_reply,
-    index_command,
-    query_command,
-    wait_command,
-)
+from quorate.base.errors import CallerError, PeerError, QuorateError
+from quorate.client.calls import Calls, document, patiently
+from quorate.client.values import Codec, Got, got_of_reply
+from quorate.client.wire.commands import key_text, listing_command, page_size, read_command
 from quorate.client.wire.protocol import Command
 from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
 
 T = TypeVar("T")
 Page = tuple[list[T], str]
 """Entries, and the cursor of the next page."""
+Value = str | bytes | int | float | Decimal
+"""The types of value with which a query can compare an indexed field."""
 _POLL_S: Final = 0.1
 _WAIT_MS: Final = 2_000
+_PAGE_CHANGES: Final = 500
 
 
 class Index:
@@ -97,12 +90,17 @@ class Index:
         partial: bool = False,
     ) -> tuple[list[tuple[str, Got]], str]:
         """Return one page of a `query`, and the cursor of the next page. Only an empty cursor marks the last page."""
-        conditions = {b"EQ": value, b"FROM": start, b"TO": stop}
-        size = commands.page_size(limit)
-        command = query_command(self._bucket, self._name, conditions, size, reverse, cursor, bool(partial))
-        reply = await self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))
+        size, arguments = page_size(limit), [self._bucket, _text(self._name), b"VALUES"]
+        arguments += [b"REV"] * bool(reverse) + [b"PARTIAL"] * bool(partial)
+        for name, bound in ((b"EQ", value), (b"FROM", start), (b"TO", stop)):
+            arguments += [] if bound is None else [name, _text(bound)]
+        reply = await patiently(self._calls, listing_command("KV.QUERY", arguments, size, cursor), self._bucket)
         self.incomplete = reply[2:3] == [1] or (self.incomplete and bool(cursor))
-        return hits_of_reply(reply, self._codec)
+        try:
+            after, entries, *_ = reply
+            return [(key_text(key), got_of_reply(got, self._codec)) for key, got, *_ in entries], after.decode("ascii")
+        except (TypeError, ValueError, AttributeError):
+            raise PeerError("the node's reply to KV.QUERY has not the shape [cursor, [[key, value] …]]") from None
 
     async def _ask(self, action: str, *arguments: str) -> list[dict[str, Any]]:
         return await ask_indexes(self._calls, action, self._bucket, *arguments)
@@ -118,7 +116,7 @@ async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: i
     """Yield at most `limit` entries from the pages that `read_page(limit=, cursor=)` returns."""
     cursor = ""
     while True:
-        page, cursor = await read_page(limit=commands.page_size(limit), cursor=cursor)
+        page, cursor = await read_page(limit=page_size(limit), cursor=cursor)
         for entry in page[:limit]:
             yield entry
         if limit is not None:
@@ -127,16 +125,35 @@ async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: i
             return
 
 
+def _text(value: object) -> bytes:
+    if isinstance(value, bool):
+        return b"true" if value else b"false"
+    if isinstance(value, str | int | float | Decimal):
+        return str(value).encode("utf-8", "surrogateescape")
+    if isinstance(value, bytes):
+        return value
+    raise CallerError(f"a query compares with a string, bytes, a number or a bool; got a {type(value).__name__}")
+
+
 async def ask_indexes(calls: Calls, action: str, bucket: bytes, *arguments: str) -> list[dict[str, Any]]:
     """Run KV.INDEX, and return the status of each of the bucket's indexes."""
-    return list((await _state(calls, index_command(action, bucket, *arguments))).get("indexes", ()))
+    if not all(isinstance(argument, str) for argument in arguments):
+        raise CallerError("an index's name, field and type are strings")
+    return list((await _state(calls, "KV.INDEX", action, bucket, *map(_text, arguments))).get("indexes", ()))
+
+
+class Change(NamedTuple):
+    key: str
+    event: str
+    """The kind of change: `set` if the key now holds a value of any type, otherwise `del` or `expired`."""
+    got: Got
 
 
 class Changes:
     """An iterator over the changes of a bucket. Made by `Bucket.changes`."""
 
     def __init__(
-        self, calls: Calls, bucket: bytes, codec: Codec | None, cursor: str, follow: bool, partial: bool = False
+        self, calls: Calls, bucket: bytes, codec: Codec | None, cursor: str, follow: bool, partial: bool
     ) -> None:
         self._calls = calls
         self._bucket = bucket
@@ -153,8 +170,8 @@ class Changes:
         try:
             while True:
                 command = changes_command(self._bucket, self.cursor, self._partial)
-                reply = await self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))
-                changes, cursor, more = changes_of_reply(reply, self._codec, repeats)
+                reply = await patiently(self._calls, command, self._bucket)
+                changes, cursor, more = self._decoded(reply, repeats)
                 self.incomplete = reply[3:4] == [1]
                 for change in changes:
                     if change is changes[-1]:
@@ -171,26 +188,50 @@ class Changes:
             if waiter is not None:
                 await waiter.close()
 
+    def _decoded(self, reply: list[Any], repeats: Repeats) -> tuple[list[Change], str, bool]:
+        """Decode a reply to KV.CHANGES into the changes, the next cursor, and whether more changes are waiting."""
+        try:
+            cursor, rows, more, *_ = reply
+            changes = [
+                Change(key_text(key), event.decode(), got_of_reply(got, self._codec))
+                for key, event, got, *_ in unrepeated(rows, repeats)
+            ]
+            return changes, cursor.decode("ascii"), bool(more)
+        except (TypeError, ValueError, AttributeError, IndexError):
+            raise PeerError("the node's reply to KV.CHANGES has not the shape [cursor, [change …], more]") from None
+
     async def _wait(self, waiter: Calls) -> bool:
         """Wait at a node for the next change. False if that fails, as it does with Quorate 0.10."""
+        arguments = [self._bucket, b"WAIT", b"%d" % _WAIT_MS, *[b"PARTIAL"] * self._partial]
         try:
             # An attempt gets an eighth of the time limit (`Router.attempt_ms`), and must outlast the wait.
-            await waiter.execute(
-                wait_command(self._bucket, self.cursor, self._partial, _WAIT_MS), self._bucket, 12 * _WAIT_MS
-            )
+            await waiter.execute(listing_command("KV.CHANGES", arguments, 1, self.cursor), self._bucket, 12 * _WAIT_MS)
         except QuorateError:
             return False
         return True
 
 
+def changes_command(bucket: bytes, cursor: object, partial: bool) -> Command:
+    if not isinstance(cursor, str):
+        raise CallerError(f"a cursor is a string; got a {type(cursor).__name__}")
+    return listing_command("KV.CHANGES", [bucket, *[b"PARTIAL"] * partial], _PAGE_CHANGES, cursor)
+
+
+def unrepeated(rows: list[Any], repeats: Repeats) -> list[Any]:
+    """Return the changes in `rows`, without those whose state the reader has already received."""
+    return [
+        row for row in rows if repeats.is_new(row[0], (row[1] == b"set", row[2][0], *[one[3] for one in row[2][1]]))
+    ]
+
+
 async def set_feed(calls: Calls, bucket: bytes, on: bool) -> None:
     """Turn a feed on or off, and wait while it lists the bucket's keys."""
-    state = await _state(calls, feed_command(bucket, on))
+    state = await _state(calls, "KV.FEED", "ON" if on else "OFF", bucket)
     while state.get("feed") == "building":
         await calls.sleep(POLL_MS / 1000)
-        state = await _state(calls, index_command("LIST", bucket))
+        state = await _state(calls, "KV.INDEX", "LIST", bucket)
 
 
-async def _state(calls: Calls, command: Command) -> dict[str, Any]:
-    reply = await calls.execute(command, b"", commands.patient_ms(calls.timeout_ms))
-    return commands.object_of_reply(command, reply)
+async def _state(calls: Calls, verb: str, action: str, *arguments: bytes) -> dict[str, Any]:
+    """Run KV.INDEX or KV.FEED, whose every `action` is safe to repeat."""
+    return await document(calls, read_command(verb, action.encode(), *arguments))

@@ -46,8 +46,6 @@ class Lock:
     An object holds the lock once, and is not for several tasks or threads at a time.
     """
 
-    __slots__ = ("_bucket", "_context", "_ends_s", "_holder", "_name", "_sleep", "_timeout_s", "_token", "_ttl_s")
-
     def __init__(
         self, bucket: Any, sleep: Callable[[float], Awaitable[None]], name: Key, ttl: object, timeout: float | timedelta
     ) -> None:

@@ -1,4 +1,4 @@
-"""Transactions of the asynchronous client."""
+"""Transactions of the asynchronous client. A run records its reads and writes, and one KV.TRANSACT commits them."""
 
 from __future__ import annotations
 
@@ -6,35 +6,64 @@ from collections.abc import Callable, Coroutine
 from time import monotonic
 from typing import Any, TypeVar
 
-from quorate.base.errors import Unavailable
+from quorate.base.errors import CallerError, PeerError, Unavailable
+from quorate.base.keyspace import slot_of_name, split_name
+from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.client.calls import Calls
 from quorate.client.policy.pauses import TransactionTime
-from quorate.client.values import Codec, Got
+from quorate.client.values import Codec, Got, encode_value, got_of_reply
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Key, Seconds
-from quorate.client.wire.protocol import Command, Reply
-from quorate.client.wire.transaction_log import Replies, TransactionLog
+from quorate.client.wire.protocol import Command, Reply, Safety, encode
 
 T = TypeVar("T")
+Replies = dict[bytes, list[Any]]
+"""The reply to KV.GET for each key, by the key's name."""
 
 
 class Transaction:
     """A running transaction, which `Client.transaction` passes to its function."""
 
-    def __init__(self, calls: Calls, log: TransactionLog, time: TransactionTime) -> None:
+    def __init__(self, calls: Calls, time: TransactionTime, snapshot: Replies) -> None:
         self._calls = calls
-        self._log = log
         self._time = time
+        self._snapshot = snapshot
+        """The keys' values when the previous run met a conflict. They need no read."""
+        self._reads: Replies = {}
+        self._writes: dict[bytes, tuple[bytes, ...]] = {}
+        """The KV.TRANSACT clause of each key's last write, by the key's name."""
+        self._open = True
 
     def bucket(self, name: str | bytes, codec: Codec | None = None) -> TransactionBucket:
         """A `conflicts=none` bucket, as this transaction sees it."""
         return TransactionBucket(self, commands.bucket_of(name), codec)
 
+    def _check_open(self) -> None:
+        if not self._open:
+            raise CallerError("this transaction has ended; use it only inside its function")
+
     async def _commit(self) -> Replies | None:
-        """Return None on success, or the keys' current values after a conflict."""
-        commit = self._log.command()
-        reply = None if commit is None else await self._execute(*commit)
-        return self._log.snapshot_in(reply) if isinstance(reply, list) else None
+        """End the run. Return None on success, or the keys' current values after a conflict."""
+        self._open = False
+        if not self._writes and self._reads.keys() <= self._snapshot.keys():
+            return None
+        count = len({*self._writes, *self._reads})
+        if count > ISOLATED_KEYS_MAX:
+            raise CallerError(f"a transaction uses at most {ISOLATED_KEYS_MAX} keys; this one has {count}")
+        clauses = [(b"IF", name, reply[0]) for name, reply in self._reads.items()] + list(self._writes.values())
+        head = encode(b"KV.TRANSACT", *[part for clause in clauses for part in clause])
+        safety = Safety.ONCE if self._writes else Safety.READ
+        # Route by the smallest key, so that transactions on the same keys go to the same node.
+        first = min(self._writes or self._reads)
+        command = Command("the transaction", head, bytes, safety, slot_of_name(first), also=list)
+        reply = await self._execute(command, split_name(first)[0])
+        if not isinstance(reply, list):
+            return None
+        if len(reply) != len(self._reads):
+            raise PeerError("the node's reply to KV.TRANSACT does not have one entry for each condition")
+        for entry in reply:
+            got_of_reply(entry, None)
+        return dict(zip(self._reads, reply, strict=True))
 
     async def _execute(self, command: Command, bucket: bytes) -> Reply:
         return await self._calls.execute(command, bucket, self._time.request_ms(monotonic() * 1000))
@@ -45,18 +74,21 @@ class TransactionBucket:
 
     def __init__(self, transaction: Transaction, name: bytes, codec: Codec | None) -> None:
         self._transaction = transaction
-        self._log = transaction._log
         self._name = name
         self._codec = codec
 
     async def get(self, key: Key, codec: Codec | None = None) -> Got:
         """What the key holds, including this transaction's own writes. Those have no context and no times yet."""
-        name, codec = commands.name_of(self._name, key), codec or self._codec
-        got = self._log.known(name, codec)
-        if got is not None:
-            return got
-        reply = await self._transaction._execute(commands.get_command(self._name, key, None), self._name)
-        return self._log.read(name, reply, codec)
+        transaction, name, codec = self._transaction, commands.name_of(self._name, key), codec or self._codec
+        transaction._check_open()
+        if write := transaction._writes.get(name):
+            return Got("", [[write[2], write[3], 0, 0]] if write[0] == b"PUT" else [], codec)
+        reply = transaction._reads.get(name) or transaction._snapshot.get(name)
+        if reply is None:
+            reply = await transaction._execute(commands.get_command(self._name, key, None), self._name)
+            transaction._check_open()
+        # Of two concurrent reads of a key, the first counts.
+        return got_of_reply(transaction._reads.setdefault(name, reply), codec)
 
     async def put(
         self,
@@ -67,11 +99,17 @@ class TransactionBucket:
         codec: Codec | None = None,
     ) -> None:
         """Replace what the key holds. The arguments are those of `Bucket.put`."""
-        self._log.put(commands.name_of(self._name, key), value, ttl, content_type, codec or self._codec)
+        name = commands.name_of(self._name, key)
+        self._transaction._check_open()
+        data, content_type = encode_value(value, content_type, codec or self._codec)
+        seconds = b"-1" if ttl is None else commands.seconds_of(ttl)
+        self._transaction._writes[name] = (b"PUT", name, data, content_type.encode(), seconds)
 
     async def delete(self, key: Key) -> None:
         """Delete what the key holds, of whatever type."""
-        self._log.delete(commands.name_of(self._name, key))
+        name = commands.name_of(self._name, key)
+        self._transaction._check_open()
+        self._transaction._writes[name] = (b"DEL", name)
 
 
 Function = Callable[[Transaction], Coroutine[Any, Any, T]]
@@ -82,25 +120,23 @@ async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float
     time = TransactionTime(monotonic() * 1000, None if timeout_ms is None else commands.check_timeout(timeout_ms))
     snapshot: Replies | None = None
     while True:
-        log = TransactionLog(snapshot)
-        transaction = Transaction(calls, log, time)
+        transaction = Transaction(calls, time, snapshot or {})
         try:
             result = await function(transaction)
         except Unavailable:
-            log.close(failed=True)
+            transaction._open = False
             raise
         except Exception:
             # Validate the reads before raising, because the error may have come from an inconsistent view of the keys.
-            log.close(failed=True)
+            transaction._writes.clear()
             snapshot = await transaction._commit()
             if snapshot is None:
                 raise
         else:
-            log.close(failed=False)
             snapshot = await transaction._commit()
             if snapshot is None:
                 return result
-        pause_ms = time.pause_ms(monotonic() * 1000, log.writes)
+        pause_ms = time.pause_ms(monotonic() * 1000, bool(transaction._writes))
         if pause_ms:
             snapshot = None
             await calls.sleep(pause_ms / 1000)

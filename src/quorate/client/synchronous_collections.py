@@ -17,15 +17,11 @@ _ABSENT: Final = object()
 
 
 class Counter(Blocking[aio.Counter]):
-    __slots__ = ()
-
     get = blocking(aio.Counter.get)
     increment = blocking(aio.Counter.increment)
 
 
 class Map(Blocking[aio.Map]):
-    __slots__ = ()
-
     get = blocking(aio.Map.get)
     put = blocking(aio.Map.put)
     update = blocking(aio.Map.update)
@@ -55,8 +51,6 @@ class Map(Blocking[aio.Map]):
 
 
 class Set(Blocking[aio.Set]):
-    __slots__ = ()
-
     add = blocking(aio.Set.add)
     remove = blocking(aio.Set.remove)
     contains = blocking(aio.Set.contains)
@@ -70,8 +64,6 @@ class Set(Blocking[aio.Set]):
 
 
 class SortedSet(Blocking[aio.SortedSet]):
-    __slots__ = ()
-
     get = blocking(aio.SortedSet.get)
     put = blocking(aio.SortedSet.put)
     update = blocking(aio.SortedSet.update)

@@ -209,15 +209,6 @@ def not_met(verb: str, reply: list[Any], codec: Codec | None) -> ConditionNotMet
     return ConditionNotMet(f"{verb} was not done, because its condition is not met: the key holds {found}", got)
 
 
-def always_outrun(last: ConditionNotMet) -> ConditionNotMet:
-    """Return the error for an update that lost every race until its time ran out. `last` is its last conflict."""
-    return ConditionNotMet(
-        "the update was not done: other clients have changed the key before each attempt could write. Repeat it, allow "
-        "more time with timeout_ms, or use a counter",
-        last.got,
-    )
-
-
 def merged_value(got: Got, merge: Callable[[Any, Any], Any] | None) -> Any:
     """Return the single value in `got`, or None. Siblings are combined with `merge`, in the same order for all readers.
 

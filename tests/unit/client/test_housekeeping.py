@@ -9,9 +9,10 @@ import pytest
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import RING_POLL_INTERVAL_MS
 from quorate.base.members import Member
-from quorate.client.policy.housekeeping import Timetable, learn_ring, replicas_of_buckets
+from quorate.client.policy.housekeeping import Timetable, learn_ring, placement_of_buckets
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind
+from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import Side, staged
 from quorate.node.membership.plans.stages import begin, next_stage
@@ -205,11 +206,11 @@ def test_a_refusal_is_told_and_does_not_stop_a_good_seed(error: str, words: str)
     assert router.ring == ring_of([1])
 
 
-def test_replicas_of_buckets() -> None:
-    assert replicas_of_buckets(b'{"carts":{"n":1,"r":1},"x":{"n":99},"y":{}}') == {b"carts": 1}
-    assert replicas_of_buckets(b'{"buckets":{"carts":{"n":2}}}') == {b"carts": 2}
+def test_placement_of_buckets() -> None:
+    assert placement_of_buckets(b'{"carts":{"n":1,"r":1},"x":{"n":99},"y":{}}') == {b"carts": Placement(1)}
+    assert placement_of_buckets(b'{"buckets":{"n":2}}') == {b"buckets": Placement(2)}
     for useless in (b"[]", b"{", None, REFUSED, 7):
-        assert replicas_of_buckets(useless) == {}
+        assert placement_of_buckets(useless) == {}
 
 
 def test_the_ring_is_polled_at_its_interval_and_sooner_when_wanted() -> None:

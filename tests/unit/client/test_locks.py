@@ -8,7 +8,7 @@ import pytest
 
 from quorate.base.errors import ConditionNotMet, LockNotHeld, OutcomeUnknown, Unavailable
 from quorate.client import asynchronous_locks
-from quorate.client.synchronous_locks import Lock
+from quorate.client.synchronous import Lock
 from quorate.client.values import Got
 from quorate.dynamo.versions.record import Context
 from quorate.node.versions.context_tokens import encode_context

@@ -114,19 +114,19 @@ def test_another_loop_or_process_stays_in_the_region() -> None:
     router = measured_router(distances_ms={"eu": 80.0, "us": 2.0, "ap": 300.0}).renewed()
     assert router.regions.own == "us"
     assert {region_of(router, node) for node in router.replicas(b"b", 0)} == {"us"}
-    router.set_buckets({b"together": 3}, {b"together": Placement(conflicts="none", regions="eu,us,ap")})
+    router.set_buckets({b"together": Placement(3, conflicts="none", regions="eu,us,ap")})
     assert region_of(router, router.choose(b"together", put())) == "us"
 
 
 def test_buckets_that_other_regions_keep_are_asked_for_there() -> None:
     router = measured_router()
     placement = {
-        b"american": Placement(regions="us,ap"),
-        b"decided": Placement(conflicts="none", regions="ap"),
-        b"together": Placement(conflicts="none", regions="eu,us,ap"),
-        b"each": Placement(every_region=True),
+        b"american": Placement(3, regions="us,ap"),
+        b"decided": Placement(3, conflicts="none", regions="ap"),
+        b"together": Placement(3, conflicts="none", regions="eu,us,ap"),
+        b"each": Placement(3, every_region=True),
     }
-    router.set_buckets(dict.fromkeys(placement, 3), placement)
+    router.set_buckets(placement)
     found = {name: {region_of(router, node) for node in router.replicas(name, 0)} for name in placement}
     assert found == {b"american": {"us"}, b"decided": {"ap"}, b"together": {*NAMES}, b"each": {"eu"}}
     chosen = router.choose(b"together", put())

@@ -22,7 +22,7 @@ from quorate.client.blocking import finish
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Node, Router
-from quorate.client.wire.commands import bucket_command, get_command, put_command, status_command
+from quorate.client.wire.commands import bucket_command, get_command, put_command, read_command
 from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Safety
 from quorate.dynamo.ring.ring import Ring
 from tests.sampling import examples
@@ -244,7 +244,7 @@ def test_a_lone_node_gets_all_the_time() -> None:
 
 
 def test_what_asks_the_whole_cluster_is_given_half_the_time() -> None:
-    _, operation = start(status_command())
+    _, operation = start(read_command("KV.STATUS"))
     assert asked(operation)[1] == TIMEOUT_MS / 2
 
 

@@ -12,6 +12,7 @@ from quorate.base.limits import RECONNECT_DELAY_MAX_MS, SLOTS
 from quorate.base.members import Member
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import NO_SLOT, AttemptFailure, FailureKind
+from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
 from tests.sampling import examples
@@ -30,7 +31,7 @@ def addresses(nodes: tuple[Node, ...]) -> list[str]:
 def test_replicas_are_those_of_the_preference_list(members: int, log_partitions: int, slot: int, n: int) -> None:
     ring = ring_of(list(range(1, members + 1)), partitions=1 << log_partitions)
     router = router_of(ring)
-    router.set_buckets({b"carts": n})
+    router.set_buckets({b"carts": Placement(n)})
     expected = PreferenceLists(ring).of(ring.partition_of_slot(slot), n).replicas
     assert addresses(router.replicas(b"carts", slot)) == [f"127.0.0.1:{7400 + number}" for number in expected]
     assert len(router.replicas(b"other", slot)) == min(3, members)
@@ -192,7 +193,7 @@ def test_the_defaults_are_what_the_cluster_says_whoever_is_in_it() -> None:
     assert len(router.replicas(b"b", 0)) == 1
     router.install(ring_of([1, 2, 3, 4], version=2), default_n=1)
     assert len(router.replicas(b"b", 0)) == 1, "a cluster that was created with one node keeps n=1"
-    router.set_buckets({b"carts": 2})
+    router.set_buckets({b"carts": Placement(2)})
     assert (len(router.replicas(b"b", 0)), len(router.replicas(b"carts", 0))) == (1, 2)
     router.install(ring_of([1, 2, 3, 4], version=3))
     assert len(router.replicas(b"b", 0)) == 3, "and if nobody says, it is guessed from the members"

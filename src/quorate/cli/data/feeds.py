@@ -15,7 +15,7 @@ from quorate.cli.common.options import LocalPath, bucket_bytes, partial_option, 
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document
-from quorate.client.wire.index_commands import unrepeated
+from quorate.client.asynchronous_indexes import unrepeated
 from quorate.node.indexes.feed_protocol import NOW, POLL_MS, WAIT_MS_MAX, Repeats
 from quorate.server.directory.json_files import failing_as
 

@@ -8,9 +8,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
-from quorate.client.wire.protocol import Command, Reply
+import msgspec
+
+from quorate.base.errors import PeerError
+from quorate.client.wire.protocol import Command, Reply, Safety
 
 T = TypeVar("T")
+_CLUSTER_TIMEOUT_MIN_MS = 5_000
 
 
 class Calls(Protocol):
@@ -33,3 +37,19 @@ class Calls(Protocol):
         """Return the results of `call` for all `items`, of which a bounded number run concurrently."""
 
     async def close(self) -> None: ...
+
+
+def patiently(calls: Calls, command: Command, bucket: bytes = b"") -> Awaitable[Reply]:
+    """Run a command that may involve all nodes, with a longer time limit."""
+    # A change gets twice as long: an attempt has half of the call's time, and an unanswered one cannot be sent again.
+    least_ms = _CLUSTER_TIMEOUT_MIN_MS * (2 if command.safety is Safety.ONCE else 1)
+    return calls.execute(command, bucket, max(calls.timeout_ms, least_ms))
+
+
+async def document(calls: Calls, command: Command) -> dict[str, Any]:
+    """Run a command whose reply is a JSON object. Raises `PeerError` if it is none."""
+    reply = await patiently(calls, command)
+    try:
+        return msgspec.json.decode(reply, type=dict[str, Any])
+    except msgspec.DecodeError as error:
+        raise PeerError(f"the node's reply to {command.verb} is not a JSON object: {error}") from None

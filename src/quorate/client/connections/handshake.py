@@ -23,7 +23,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from quorate.client.connections.dns import not_connected
-from quorate.client.wire.commands import authentication_command, cluster_command, ping_command
+from quorate.client.wire.commands import cluster_command, ping_command, read_command
+from quorate.client.wire.credentials import login_arguments
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
 
 if TYPE_CHECKING:
@@ -57,8 +58,9 @@ class Handshake(msgspec.Struct, frozen=True):
 
     def commands(self) -> list[Command]:
         """The commands to send, in this order and without waiting in between."""
-        found = [] if self.password is None else [authentication_command(self.password)]
-        return [*found, cluster_command()]
+        if self.password is None:
+            return [cluster_command()]
+        return [read_command("AUTH", *map(str.encode, login_arguments(self.password))), cluster_command()]
 
     def objection(self, replies: Sequence[Reply]) -> AttemptFailure | None:
         """Check the `replies` to `commands`. Return None if the connection is usable, or else the failure.

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Generator, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from quorate.base.errors import CallerError, Overloaded, PeerError, QuorateError, Unavailable
 from quorate.base.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_INTERVAL_MS
 from quorate.client.policy.routing import NodeT, Router
-from quorate.client.wire.commands import buckets_command, ring_command, ring_of_reply
+from quorate.client.wire.commands import read_command, ring_command, ring_of_reply
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
 from quorate.client.wire.ring_reply import Placement
 
@@ -86,9 +86,9 @@ def learn_ring(
         to_close[:] = departed + [other for other in to_close if other is not node]
         outside = (stranger or node is router.gateway) and node not in router.nodes.values()
         to_close += router.use_gateway(node if outside else None)
-        answer = yield node, buckets_command()
-        if buckets_command().accepts(answer):
-            router.set_buckets(replicas_of_buckets(answer), placement_of_buckets(answer))
+        answer = yield node, read_command("KV.BUCKETS")
+        if isinstance(answer, bytes):
+            router.set_buckets(placement_of_buckets(answer))
         return
     raise _no_ring(failures)
 
@@ -130,21 +130,9 @@ def _in_words(failure: AttemptFailure) -> str:
 
 
 def placement_of_buckets(reply: Reply) -> dict[bytes, Placement]:
-    """Return the properties that decide each bucket's regions and pin, from a reply to KV.BUCKETS."""
+    """Decode a reply to KV.BUCKETS. A bad one is ignored, since nodes forward misrouted requests."""
     try:
         rows = msgspec.json.decode(reply, type=dict[str, Placement])
     except (TypeError, msgspec.DecodeError):
         return {}
-    return {name.encode(): placement for name, placement in rows.items()}
-
-
-def replicas_of_buckets(reply: Reply) -> dict[bytes, int]:
-    """Return each bucket's n from a reply to KV.BUCKETS. A bad reply is ignored, since nodes forward misrouted
-    requests."""
-    try:
-        document: Any = msgspec.json.decode(reply)
-        rows = document.get("buckets", document)
-        found = {name.encode(): row["n"] for name, row in rows.items() if isinstance(row, dict) and "n" in row}
-    except (TypeError, AttributeError, msgspec.DecodeError):
-        return {}
-    return {name: n for name, n in found.items() if isinstance(n, int) and 1 <= n <= REPLICAS_MAX}
+    return {name.encode(): one for name, one in rows.items() if 1 <= one.n <= REPLICAS_MAX}

@@ -123,14 +123,9 @@ class Schemes:
     `default`."""
 
     def __init__(
-        self,
-        of_bucket: Mapping[bytes, int],
-        default_n: int,
-        placement: Mapping[bytes, Placement],
-        defaults: Placement,
-        regions: Sequence[str],
+        self, placement: Mapping[bytes, Placement], default_n: int, defaults: Placement, regions: Sequence[str]
     ) -> None:
-        self.of_bucket = {name: _scheme(n, placement.get(name, Placement()), regions) for name, n in of_bucket.items()}
+        self.of_bucket = {name: _scheme(one.n, one, regions) for name, one in placement.items()}
         self.default = _scheme(default_n, defaults, regions)
         self._trips = {name: _trips(one, regions) for name, one in placement.items()}
         """For each bucket, the number of round trips between regions that a write takes."""

@@ -191,7 +191,6 @@ class Router(Generic[NodeT]):
         self.gateway: NodeT | None = None
         """A seed that is not a member's address. It gets the requests while no member is reachable."""
         self._view: _View[NodeT] | None = None
-        self._of_bucket: Mapping[bytes, int] = {}
         self._default_n = 0
         self._placement: Mapping[bytes, Placement] = {}
         self._defaults = Placement()
@@ -206,7 +205,7 @@ class Router(Generic[NodeT]):
         router = Router(self.make_node, self.regions.wanted)
         view = self._view
         if view is not None:
-            router.set_buckets(self._of_bucket, self._placement)
+            router.set_buckets(self._placement)
             router.install(view.ring, None, self._default_n, self._defaults)
             for address, node in router.nodes.items():
                 if (known := self.nodes.get(address)) is not None:
@@ -291,12 +290,10 @@ class Router(Generic[NodeT]):
         self._look(ring, by_number)
         return departed
 
-    def set_buckets(self, of_bucket: Mapping[bytes, int], placement: Mapping[bytes, Placement] | None = None) -> None:
-        """Set the n of the buckets in `of_bucket`, and their regions and pins from `placement`. Other buckets have
-        the defaults."""
-        if self._of_bucket != of_bucket or self._placement != (placement or {}):
-            self._of_bucket = dict(of_bucket)
-            self._placement = placement or {}
+    def set_buckets(self, placement: Mapping[bytes, Placement]) -> None:
+        """Set the n, regions and pin of these buckets. Other buckets have the defaults."""
+        if self._placement != placement:
+            self._placement = placement
             if self._view is not None:
                 self._look(self._view.ring, self._view.by_number)
 
@@ -312,7 +309,7 @@ class Router(Generic[NodeT]):
         """Build the routing tables for `ring`, as seen from the client's own region."""
         self.regions.settle()
         self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
-        schemes = Schemes(self._of_bucket, self._default_n, self._placement, self._defaults, regions_of(ring))
+        schemes = Schemes(self._placement, self._default_n, self._defaults, regions_of(ring))
         self._view = _View(ring, by_number, schemes, self.regions.own)
 
     def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:

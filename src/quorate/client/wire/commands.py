@@ -27,8 +27,7 @@ from quorate.base.limits import (
     SLOTS,
 )
 from quorate.client.values import Codec, Got, encode_value, got_of_reply
-from quorate.client.wire.credentials import login_arguments
-from quorate.client.wire.protocol import Command, Safety, encode, option
+from quorate.client.wire.protocol import NO_SLOT, Command, Safety, encode, option
 from quorate.client.wire.ring_reply import Placement, RingReply
 from quorate.dynamo.ring.buckets import FOLLOW, TTL_S_MAX
 from quorate.dynamo.ring.ring import Ring
@@ -40,7 +39,6 @@ Key = str | bytes
 Context = str | bytes
 Seconds = int | timedelta
 
-CLUSTER_TIMEOUT_MIN_MS: Final = 5_000
 UPDATE_ATTEMPTS_DEFAULT: Final = 3
 UPDATE_ATTEMPTS_MAX: Final = 100
 NOT_PICKLED: Final = "a client or bucket cannot be pickled: connect in the process that uses it"
@@ -180,17 +178,15 @@ def condition_of(context: object, if_absent: bool, if_present: bool, if_context:
 
 
 def keys_command(bucket: bytes, prefix: Key, limit: int, cursor: str) -> Command:
-    options = [(b"PREFIX", _part(prefix)), (b"CURSOR", cursor.encode())]
-    return Command("KV.KEYS", listing_head((b"KV.KEYS", bucket), limit, options), list, Safety.READ, timed=True)
+    return listing_command("KV.KEYS", [bucket, *_bound(b"PREFIX", prefix)], limit, cursor)
 
 
 def range_command(bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int, reverse: bool, cursor: str) -> Command:
     """Read keys that share a tag. Raises `CallerError` if `prefix` has none."""
     begin = _part(prefix)
     slot = check_tag(bucket, begin)
-    options = [(b"FROM", _part(start)), (b"TO", _part(stop)), (b"CURSOR", cursor.encode())]
-    arguments = (b"KV.RANGE", canonical_name(bucket, begin), b"VALUES", *([b"REV"] if reverse else []))
-    return Command("KV.RANGE", listing_head(arguments, limit, options), list, Safety.READ, slot, timed=True)
+    options = [b"VALUES", *([b"REV"] if reverse else []), *_bound(b"FROM", start), *_bound(b"TO", stop)]
+    return listing_command("KV.RANGE", [canonical_name(bucket, begin), *options], limit, cursor, slot)
 
 
 def _part(text: Key) -> bytes:
@@ -198,10 +194,15 @@ def _part(text: Key) -> bytes:
     return text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
 
 
-def listing_head(arguments: Sequence[bytes], limit: int, options: Sequence[tuple[bytes, bytes]]) -> bytes:
-    """Encode the start of a listing command: its `arguments`, the page size, and the `options` that have a value."""
-    given = [part for option in options if option[1] for part in option]
-    return encode(*arguments, b"LIMIT", b"%d" % limit, *given, b"TIMEOUT", b"")[: -len(_EMPTY_TIMEOUT)]
+def _bound(name: bytes, text: Key) -> list[bytes]:
+    return [name, _part(text)] if text else []
+
+
+def listing_command(verb: str, arguments: list[bytes], limit: int, cursor: str, slot: int = NO_SLOT) -> Command:
+    """Build a command that reads one page. Each attempt appends its TIMEOUT."""
+    options = [b"LIMIT", b"%d" % limit, *_bound(b"CURSOR", cursor), b"TIMEOUT", b""]
+    head = encode(verb.encode(), *arguments, *options)[: -len(_EMPTY_TIMEOUT)]
+    return Command(verb, head, list, Safety.READ, slot, timed=True)
 
 
 def page_size(limit: int | None) -> int:
@@ -236,17 +237,9 @@ def where_command(bucket: bytes, key: object) -> Command:
     return Command("KV.WHERE", encode(b"KV.WHERE", name), bytes, Safety.READ, slot_of_name(name))
 
 
-def status_command() -> Command:
-    return Command("KV.STATUS", encode(b"KV.STATUS"), bytes, Safety.READ)
-
-
-def buckets_command() -> Command:
-    return Command("KV.BUCKETS", encode(b"KV.BUCKETS"), bytes, Safety.READ)
-
-
-def sizes_command(cursor: str) -> Command:
-    arguments = [b"CURSOR", cursor.encode()] if cursor else []
-    return Command("KV.SIZES", encode(b"KV.SIZES", *arguments), bytes, Safety.READ)
+def read_command(verb: str, *arguments: bytes) -> Command:
+    """Build a command that any node answers with a string, and that is safe to repeat."""
+    return Command(verb, encode(verb.encode(), *arguments), bytes, Safety.READ)
 
 
 def bucket_command(bucket: bytes, changes: Mapping[str, Any]) -> Command:
@@ -265,25 +258,13 @@ def ring_command(known_version: int | None) -> Command:
 
 
 def ping_command() -> Command:
-    return Command("PING", encode(b"PING"), bytes, Safety.READ)
-
-
-def authentication_command(password: str) -> Command:
-    return Command("AUTH", encode(b"AUTH", *[text.encode() for text in login_arguments(password)]), bytes, Safety.READ)
+    return read_command("PING")
 
 
 def cluster_command() -> Command:
     """Ask the node which cluster it belongs to, and show it this client's clock."""
     head = encode(b"KV.CLUSTER", _UNORDERED, b"TIMEOUT", b"")[: -len(_EMPTY_TIMEOUT)]
     return Command("KV.CLUSTER", head, bytes, Safety.READ, timed=True, dated=True)
-
-
-def object_of_reply(command: Command, reply: bytes) -> dict[str, Any]:
-    """The JSON object in a reply; raises `PeerError` if it holds none."""
-    try:
-        return msgspec.json.decode(reply, type=dict[str, Any])
-    except msgspec.DecodeError as error:
-        raise PeerError(f"the node's reply to {command.verb} is not a JSON object: {error}") from None
 
 
 def ring_of_reply(reply: bytes) -> tuple[Ring, int, Placement]:
@@ -316,11 +297,6 @@ def check_timeout(timeout_ms: float) -> float:
     raise CallerError(f"timeout_ms must be from 1 to {REQUEST_TIMEOUT_MAX_MS}; got {timeout_ms!r}")
 
 
-def patient_ms(timeout_ms: float) -> float:
-    """Return the longer time limit for commands that involve all nodes, given the client's usual `timeout_ms`."""
-    return max(timeout_ms, CLUSTER_TIMEOUT_MIN_MS)
-
-
 def operation_id() -> int:
     """The id of a new write. Two writes with the same id count as one retried write, so one would be lost.
 
@@ -345,13 +321,6 @@ def update_restarts(attempts: object) -> int:
     if isinstance(attempts, int) and 1 <= attempts <= UPDATE_ATTEMPTS_MAX:
         return max(0, attempts - UPDATE_ATTEMPTS_DEFAULT)
     raise CallerError(f"attempts must be from 1 to {UPDATE_ATTEMPTS_MAX}; got {attempts!r}")
-
-
-def changed(value: Any) -> Any:
-    """Check and return the value that the `change` function of an `update` has produced."""
-    if value is None:
-        raise CallerError("the function given to update returned None: return the new value, or delete the key")
-    return value
 
 
 def seed_addresses(seeds: str | Sequence[str]) -> list[str]:

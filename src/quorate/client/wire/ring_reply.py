@@ -8,8 +8,9 @@ from quorate.dynamo.ring.transition import StagedRing
 
 
 class Placement(msgspec.Struct, frozen=True):
-    """The properties of a bucket that decide where its requests go, beside n. Other properties are ignored."""
+    """The properties of a bucket that decide where its requests go. Other properties are ignored."""
 
+    n: int = 0
     conflicts: str = ""
     every_region: bool = False
     regions: str = ""

@@ -11,7 +11,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.keyspace import slot_of_name, split_storage_key
 from quorate.base.ports import Space
-from quorate.client.policy.housekeeping import placement_of_buckets, replicas_of_buckets
+from quorate.client.policy.housekeeping import placement_of_buckets
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import ring_of_reply
 from quorate.data.tables.completions import Attempt
@@ -152,7 +152,7 @@ def test_clients_are_sent_to_the_replicas_and_any_node_finds_all_keys() -> None:
     ring, default_n, defaults = ring_of_reply(client.call("KV.RING"))
     router.install(ring, None, default_n, defaults)
     buckets = client.call("KV.BUCKETS")
-    router.set_buckets(replicas_of_buckets(buckets), placement_of_buckets(buckets))
+    router.set_buckets(placement_of_buckets(buckets))
     for bucket, replicas in ((b"any", usual), (b"jobs", own)):
         found = {tuple(node.address for node in router.replicas(bucket, slot_of_name(key))) for key in KEYS}
         assert found == {tuple(member(number).client_address for number in replicas)}
