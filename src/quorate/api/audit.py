@@ -71,28 +71,24 @@ class Audit:
                 kind = (event, OTHERS, OTHERS, OTHERS)
         if kind in self._repeated:
             self._repeated[kind] += 1
-            return
+        else:
+            self._write_kind(kind)
+
+    def _write_kind(self, kind: _Kind, **more: str) -> None:
+        event, user, address, what = kind
         self._repeated[kind] = 0
-        _write_kind(kind)
+        fields = {"user": user, "address": address, "action" if event == "denied" else "result": what, **more}
+        _write(logging.INFO if what in _GOOD else logging.WARNING, event, **fields)
         self._scheduler.call_later(REPEATED_MS, lambda: self._sum_up(kind))
 
     def _sum_up(self, kind: _Kind) -> None:
-        more = self._repeated.pop(kind)
-        if more:
-            self._repeated[kind] = 0
-            _write_kind(kind, more=str(more))
-            self._scheduler.call_later(REPEATED_MS, lambda: self._sum_up(kind))
+        if more := self._repeated.pop(kind):
+            self._write_kind(kind, more=str(more))
 
 
 def host_of(address: str) -> str:
     """Strip the port from a client's address."""
     return address.rpartition(":")[0] or address
-
-
-def _write_kind(kind: _Kind, **more: str) -> None:
-    event, user, address, what = kind
-    fields = {"user": user, "address": address, "action" if event == "denied" else "result": what, **more}
-    _write(logging.INFO if what in _GOOD else logging.WARNING, event, **fields)
 
 
 def _write(level: int, event: str, **fields: str) -> None:
@@ -103,8 +99,5 @@ def _write(level: int, event: str, **fields: str) -> None:
 
 
 def _quoted(value: str) -> str:
-    return (
-        value
-        if value.isprintable() and value.isascii() and not set(value) & set(' "=\\') and value
-        else json.dumps(value)
-    )
+    is_plain = value and value.isprintable() and value.isascii() and not set(value) & set(' "=\\')
+    return value if is_plain else json.dumps(value)

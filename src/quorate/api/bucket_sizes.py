@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -22,12 +23,8 @@ def readable_sizes(
 
 async def _page(store: ClusterAdmin, account: Account, request: SizesRequest) -> SizesPage | Failure:
     """Fetch one page. Its cursor reveals a bucket's name, so the page must end at a bucket that the user may read."""
-
-    def ask(resume: Callable[[SizesPage | Failure], None]) -> None:
-        store.bucket_sizes(request, resume)
-
     while True:
-        page = await Wait(ask)
+        page: SizesPage | Failure = await Wait(partial(store.bucket_sizes, request))
         if isinstance(page, Failure):
             return page
         page = replace(page, buckets=[one for one in page.buckets if account.reads(one.name)])

@@ -18,6 +18,7 @@ import ipaddress
 import secrets
 from collections.abc import Callable, Mapping
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -86,10 +87,6 @@ class _Entry(msgspec.Struct):
     late_ms: float
     """The time at which the login is refused if hashing has not begun."""
     replies: list[Callable[[Outcome], None]] = []
-
-
-def _failures_of(entry: _Entry) -> int:
-    return entry.failures
 
 
 def _at_once(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
@@ -224,7 +221,7 @@ class Logins:
         entry.failures = min(entry.failures, failures)
         entry.replies.append(reply)
         if len(self._queue) >= HASHES_WAITING_MAX:
-            self._turn_away(max(reversed(self._queue.values()), key=_failures_of))
+            self._turn_away(max(reversed(self._queue.values()), key=attrgetter("failures")))
         self._hash_next()
 
     def _hash_next(self) -> None:
@@ -236,7 +233,7 @@ class Logins:
             self._turn_away(late)
         if not self._queue or self._hashing is not None:
             return
-        entry = self._hashing = min(self._queue.values(), key=_failures_of)
+        entry = self._hashing = min(self._queue.values(), key=attrgetter("failures"))
         del self._queue[entry.digest]
         user = self.users.get(entry.name)
         hashes = [] if user is None else user.passwords

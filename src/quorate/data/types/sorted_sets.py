@@ -158,10 +158,6 @@ class Between(NamedTuple):
         first = end - self.offset - count if self.reverse else begin + self.offset
         return range(first, first + count)
 
-    def of(self, found: SortedSet) -> list[Entry]:
-        span = self.span(found)
-        return (found.by_name if self.by_name else found.by_rank)(span.start, span.stop)[:: -1 if self.reverse else 1]
-
 
 Range = ByRank | Between
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from itertools import pairwise
 from typing import Final, cast
 
@@ -18,7 +19,7 @@ from quorate.api.resp.listener import RespListener
 from quorate.api.resp.options import INTEGER_MAX, clauses, integer_amount
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED
 from quorate.api.resp.tracking import Tracker, member_of
-from quorate.base import limits
+from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_NAME_BYTES_MAX
@@ -224,32 +225,30 @@ def _start_tracking(connection: RespConnection, words: list[bytes]) -> None:
         connection.runs_alone = False
         pending.fill(reply)
 
-    def start() -> None:
+    async def start() -> bytes:
+        if redirects:
+            users = await _user_of(server, redirects[0])
+            if isinstance(users, Failure):
+                return replies.failure(users)
+            if not (connection.open and users and (account.everything or users == [account.name.encode()])):
+                return replies.error("ERR", _NO_TARGET)
         tracker = connection.tracker = server.tracking.trackers.setdefault(connection.number, Tracker(connection))
         tracker.options, tracker.prefixes, tracker.redirect = options, prefixes, sum(redirects)
         if prefixes:
             server.tracking.broadcasts[connection.number] = tracker
+        await steps.Wait[None](lambda resume: server.store.notifications.listen(TRACKS, lambda: resume(None)))
+        tracker.is_ready = True
+        return replies.OK
 
-        def ready() -> None:
-            tracker.is_ready = True
-            finish(replies.OK)
+    steps.run(start(), finish)
 
-        server.store.notifications.listen(TRACKS, ready)
 
-    def on_target(users: list[bytes] | Failure) -> None:
-        if isinstance(users, Failure):
-            finish(replies.failure(users))
-        elif connection.open and users and (account.everything or users == [account.name.encode()]):
-            start()
-        else:
-            finish(replies.error("ERR", _NO_TARGET))
-
-    if not redirects:
-        start()
-    elif member_of(redirects[0]) == server.store.self_number():
-        on_target(server.answer([b"USER", b"%d" % redirects[0]]))
-    else:
-        server.store.notifications.ask([b"USER", b"%d" % redirects[0]], on_target, member_of(redirects[0]))
+async def _user_of(server: RespListener, number: int) -> list[bytes] | Failure:
+    """Ask a client's node for its user. The list is empty if there is no such client."""
+    question, member = [b"USER", b"%d" % number], member_of(number)
+    if member == server.store.self_number():
+        return server.answer(question)
+    return await steps.Wait[list[bytes] | Failure](partial(server.store.notifications.ask, question, member=member))
 
 
 def _checked_prefixes(tracker: Tracker | None, options: set[bytes], added: list[bytes]) -> list[bytes]:

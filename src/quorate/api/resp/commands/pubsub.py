@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, without_keys
-from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command, Handler
+from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command
 from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
@@ -135,10 +135,7 @@ def _short(pattern: bytes) -> bytes:
     return pattern
 
 
-def _command(name: str, handler: Handler, least: int, most: int, summary: str, flags: tuple[str, ...]) -> Command:
-    return Command(name, handler, least, most, summary, flags, group=_GROUP)
-
-
+_command: Final = partial(Command, group=_GROUP)
 _SUBSCRIPTIONS: Final = [
     _command("subscribe", partial(_subscribe, CHANNEL), 2, ANY_NUMBER, "Subscribe to channels", _SUBSCRIBING),
     _command("psubscribe", partial(_subscribe, PATTERN), 2, ANY_NUMBER, "Subscribe to patterns", _SUBSCRIBING),

@@ -14,7 +14,7 @@ import msgspec
 
 from quorate.api.arguments import NOT_AN_INTEGER
 from quorate.api.resp import programs, replies
-from quorate.api.resp.call import Call, DataCommand, handler_of, on_keys
+from quorate.api.resp.call import Call, handler_of, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import flag, integer_amount, parse_options
 from quorate.api.resp.pops import until_known
@@ -43,8 +43,8 @@ _FUNCTION_USAGE: Final = (
 )
 
 
-def _evaluate(name: str, read_only: bool) -> DataCommand:
-    """Build a variant of `EVAL script numkeys [key …] [argument …]`."""
+def _evaluating(name: str, summary: str, read_only: bool) -> Command:
+    """Define a variant of `EVAL script numkeys [key …] [argument …]`."""
     by_digest, is_function = "sha" in name, "fcall" in name
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
@@ -73,7 +73,8 @@ def _evaluate(name: str, read_only: bool) -> DataCommand:
         there = None if is_function else partial(_at_leader, keys, digest, arguments[2:], only_reads)
         return await until_known(call, keys, _Runs(digest, source, invocation, only_reads).run, there=there)
 
-    return run
+    flags = (*(READ if read_only else WRITE), "noscript")
+    return on_keys(name, run, 3, ANY_NUMBER, summary, flags, _GROUP, (3, 3, 1), count_at=2)
 
 
 async def _at_leader(keys: list[Key], digest: bytes, arguments: list[bytes], only_reads: bool, call: Call) -> bytes:
@@ -168,12 +169,6 @@ def _kill(call: Call) -> bytes:
     running = call.connection.server.scripts.long_runs
     killed = [one.kill(call.account) for one in running if isinstance(one, ScriptCalls)]
     return replies.OK if any(killed) else replies.error("NOTBUSY", "No scripts in execution right now.")
-
-
-def _evaluating(name: str, summary: str, read_only: bool) -> Command:
-    flags = (*(READ if read_only else WRITE), "noscript")
-    run = _evaluate(name, read_only)
-    return on_keys(name, run, 3, ANY_NUMBER, summary, flags, _GROUP, (3, 3, 1), count_at=2)
 
 
 async def _function(call: Call, arguments: list[bytes]) -> bytes:

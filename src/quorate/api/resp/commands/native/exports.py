@@ -66,9 +66,7 @@ def _asks_for_lifetimes(arguments: list[bytes], start: int) -> bool:
 def _encoded_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) -> bytes:
     if part is None:
         return replies.array([])
-    value = part.value
-    fields = [value.value, value.content_type.encode(), value.expiry_ms, part.members, part.cursor]
-    return replies.encode([*fields, int(follows_bucket(value))] if lifetimes else fields, resp3)
+    return replies.encode(_fields(part.value, lifetimes, part.members, part.cursor), resp3)
 
 
 async def put_part(call: Call, arguments: list[bytes]) -> bytes:
@@ -142,8 +140,8 @@ async def _read(call: Call, snapshot: Snapshot, bucket: bytes, start: bytes, lif
     return replies.encode([after, rows], call.resp3)
 
 
-def _fields(value: Sibling, lifetimes: bool) -> list[bytes | int]:
-    fields: list[bytes | int] = [value.value, value.content_type.encode(), value.expiry_ms]
+def _fields(value: Sibling, lifetimes: bool, *more: bytes | int) -> list[bytes | int]:
+    fields: list[bytes | int] = [value.value, value.content_type.encode(), value.expiry_ms, *more]
     return [*fields, int(follows_bucket(value))] if lifetimes else fields
 
 

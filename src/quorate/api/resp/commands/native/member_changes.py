@@ -8,7 +8,7 @@ This module checks only the size and form of a change's JSON. The store decides 
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -18,16 +18,13 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import KIB, MEMBERS_MAX
 from quorate.node.store import NO_REMEDY, MembershipChange, Remedy
 
+T = TypeVar("T")
 NAME_BYTES_MAX: Final = 256
 """Maximum length of a member's name or id."""
 REMEDY_BYTES_MAX: Final = 64 * KIB
 CHANGE_BYTES_MAX: Final = 4 * NAME_BYTES_MAX + REMEDY_BYTES_MAX
 PLAN_ID_BYTES_MAX: Final = 64
 LOST_BYTES_MAX: Final = MEMBERS_MAX * NAME_BYTES_MAX
-
-_decode_change = msgspec.json.Decoder(MembershipChange).decode
-_decode_remedy = msgspec.json.Decoder(Remedy).decode
-_decode_names = msgspec.json.Decoder(list[str]).decode
 
 
 def kv_plan(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -52,7 +49,7 @@ def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
 
     RUNNING removes them even if they respond. PREVIEW changes nothing, and reports what would be lost.
     """
-    lost: list[str] = _decoded(_decode_names, arguments[1], LOST_BYTES_MAX, 'the lost members, such as ["n1", "n2"],')
+    lost = _decoded(list[str], arguments[1], LOST_BYTES_MAX, 'the lost members, such as ["n1", "n2"],')
     if not lost:
         raise CallerError("KV.FORCE has to be told which members are lost")
     for name in lost:
@@ -60,7 +57,7 @@ def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
     options, remedy = arguments[2:], NO_REMEDY
     if len(options) >= 2 and options[-2].upper() == b"REMEDY":
         example = 'a remedy, such as {"delete_buckets": ["b"]},'
-        options, remedy = options[:-2], _decoded(_decode_remedy, options[-1], REMEDY_BYTES_MAX, example)
+        options, remedy = options[:-2], _decoded(Remedy, options[-1], REMEDY_BYTES_MAX, example)
     options = [option.upper() for option in options]
     if options == [b"PREVIEW"]:
         connection.store.preview_force(lost, connection.pending_reply().tell, remedy)
@@ -80,9 +77,7 @@ def kv_members(connection: RespConnection, arguments: list[bytes]) -> None:
 
 def _change(body: bytes) -> MembershipChange:
     """Decode a membership change from JSON. Raises `CallerError`."""
-    change: MembershipChange = _decoded(
-        _decode_change, body, CHANGE_BYTES_MAX, 'a change, such as {"kind": "join", "node": "n4"},'
-    )
+    change = _decoded(MembershipChange, body, CHANGE_BYTES_MAX, 'a change, such as {"kind": "join", "node": "n4"},')
     change.check()
     if change.region is None and change.kind != "rename":
         _check_name(change.node, "'node'")
@@ -91,11 +86,11 @@ def _change(body: bytes) -> MembershipChange:
     return change
 
 
-def _decoded(decode: Any, body: bytes, bytes_max: int, what: str) -> Any:
+def _decoded(kind: type[T], body: bytes, bytes_max: int, what: str) -> T:
     if len(body) > bytes_max:
         raise CallerError(f"{what} has at most {bytes_max} bytes; this has {len(body)}")
     try:
-        return decode(body)
+        return msgspec.json.decode(body, type=kind)
     except (ValueError, RecursionError) as error:
         raise CallerError(f"{what} is given as JSON: {error}") from None
 
