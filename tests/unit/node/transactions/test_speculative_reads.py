@@ -11,7 +11,7 @@ from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk
 from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.consensus.register_values import RegisterValue
-from quorate.node.consensus.registers import decode_register, senders_of
+from quorate.node.consensus.registers import decode_register
 from quorate.node.requests import PutRequest
 from quorate.node.transactions import intents
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
@@ -60,7 +60,7 @@ def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
     cluster.world.run(100)
     records = [decode_register(message.body) for *_, message in cluster.sent if isinstance(message, RegisterAccept)]
     committed = [record for record in records if record.pending is not None and record.pending.commit_records]
-    results = [one for record in committed for sender in senders_of(record) for one in sender.results if one.attempt]
+    results = [one for record in committed for sender in record.senders for one in sender.results if one.attempt]
     assert committed and bool(results) == (command == "LPOP")
 
 
