@@ -53,6 +53,11 @@ class Client:
         assert len(replies) == self._sent
         return replies[-1]
 
+    def pushed(self) -> list[Any]:
+        """What a subscriber has received since the reply to its last command."""
+        self._cluster.world.run(100)
+        return parse_replies(b"".join(self._transport.written))[self._sent :]
+
     def call(self, *arguments: Any) -> Any:
         self.send(arguments)
         return self.reply()

@@ -3,7 +3,7 @@
 Three kinds of commands cannot join it: those that name a key of an always-writable bucket, KV commands, and commands on
 all keys. They run after the transaction, or before it if it depends on them. If one would have to run in the middle,
 EXEC is refused. The exception is a batch that names no `conflicts=none` key: its scripts then run in order, each as a
-separate transaction.
+separate transaction. A PUBLISH usually announces the transaction's writes, so it is not sent if they fail.
 
 To interleave the replies, the connection replays the batch with an EXEC in place of each command of the transaction.
 That EXEC takes its reply from `RespConnection.prepared`.
@@ -38,6 +38,7 @@ from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.dynamo.versions.record import Context
 
 EXEC: Final = b"EXEC"
+_PUBLISHING: Final = ("publish", "spublish")
 _COMMANDS_PER_STEP: Final = 1_024
 _ARGUMENTS_PER_STEP: Final = 8_192
 _IN_THE_MIDDLE: Final = (
@@ -99,6 +100,8 @@ class _Transaction(NamedTuple):
     keys: dict[Key, None]
     places: list[int]
     """The positions in the batch of the commands that form the transaction."""
+    publishing: list[int]
+    """The positions of the PUBLISH commands."""
 
 
 def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]) -> None:
@@ -213,6 +216,8 @@ def _patterns_of(connection: RespConnection, arguments: list[bytes]) -> list[byt
 def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set[bytes]) -> _Use | None:
     """Return how a command uses `conflicts=none` buckets, if it does. `keys` ends with `patterns` patterns of SORT."""
     writes, blocks = "write" in command.flags, BLOCKING in command.flags
+    if command.name in _PUBLISHING:
+        return _Use(command.name, [], False, False)
     runs_on_copies = command.first_key and command.run is not None
     if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags and not runs_on_copies:
         return _Use(command.name, None, writes, False)
@@ -230,7 +235,7 @@ def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set
 
 def _transaction_of(uses: dict[int, _Use], watching: bool) -> Divided[_Transaction | None]:
     """Select the commands of the transaction. Returns None if no transaction is needed."""
-    found, blocks = _Transaction({}, []), False
+    found, blocks = _Transaction({}, [], []), False
     for count, (place, use) in enumerate(uses.items()):
         if _ends_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
             yield
@@ -238,9 +243,12 @@ def _transaction_of(uses: dict[int, _Use], watching: bool) -> Divided[_Transacti
             blocks = blocks or use.blocks
             found.keys.update(dict.fromkeys(use.keys or ()))
             found.places.append(place)
-    # A single command is already atomic, unless it has too many keys.
-    is_large = limits.ATOMIC_COMMAND_KEYS_MAX < len(found.keys) <= limits.ISOLATED_KEYS_MAX
-    return found if watching or blocks or len(found.places) > (0 if is_large else 1) else None
+        elif use.name in _PUBLISHING:
+            found.publishing.append(place)
+    # A single command needs no transaction, unless it has too many keys to be atomic, or a PUBLISH depends on it.
+    is_large = len(found.keys) > limits.ATOMIC_COMMAND_KEYS_MAX
+    needs_one = (is_large or found.publishing) and len(found.keys) <= limits.ISOLATED_KEYS_MAX
+    return found if watching or blocks or len(found.places) > (0 if needs_one else 1) else None
 
 
 def _runs_first(
@@ -318,7 +326,7 @@ class _Batch:
         return self._header
 
     async def _run_transaction(self, call: Call) -> Failure | None:
-        """Run the transaction. If it fails, each of its commands gets that failure as its reply."""
+        """Run the transaction. If it fails, its commands and each later PUBLISH get that failure as their reply."""
         places, table, clock = self._transaction.places, call.connection.server.commands, call.database.clock
 
         async def body(inside: Call) -> None:
@@ -338,7 +346,7 @@ class _Batch:
         failure = await call.outcome(until_known(call, self._transaction.keys, body, self._watched, there))
         if failure is not None:
             reply = encoded(failure)
-            for place in places:
+            for place in [*places, *(one for one in self._transaction.publishing if one >= self._first)]:
                 self._keep(call, place, reply)
         return failure
 
