@@ -73,6 +73,8 @@ class Job:
 
 def fail(node: NodeContext, requests: list[WaitingRequest], kind: FailureKind, message: str) -> None:
     for one in requests:
+        if one.answered:
+            continue
         if isinstance(one.request, PutRequest):
             one.answer(node.load.put_failed(Failure(kind, message)))
         else:

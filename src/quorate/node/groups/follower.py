@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
-from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
+from quorate.base.limits import BYTES_PER_MS_MIN, IN_FLIGHT_REQUESTS_MAX
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.consensus.register_types import Ballot
@@ -36,11 +36,23 @@ class Follower:
         self._node = node
         self._store = node.storage.tails
         self._commits = node.storage.commits
+        self._sending: dict[tuple[int, ...], tuple[Ballot, float]] = {}
+        """For each group, the last term for which this node has sent entries, and when they should have arrived."""
 
     def on_prepare(self, member: int, message: Prepare, tail: Tail) -> None:
-        entries = list(tail.entries) if tail.promised == message.term and tail.last > message.last else []
+        """Promise the term, and send the entries that the candidate lacks."""
+        if tail.promised != message.term and tail.promised.proposer == member:
+            return  # The candidate would take a refusal, which has no entries, for a promise of its later term.
+        previous = message.last if message.last.step > tail.floor.step and tail.has(message.last) else tail.floor
+        entries = tail.after(previous.step) if tail.promised == message.term and tail.last > message.last else []
+        if entries:  # The candidate asks again and again, and large entries take a while to arrive.
+            now_ms = self._node.ports.clock.monotonic_ms()
+            term, due_ms = self._sending.get(tail.voters, (None, 0.0))
+            if term == message.term and now_ms < due_ms:
+                return
+            self._sending[tail.voters] = (message.term, now_ms + len(tail.voters) * tail.size_bytes / BYTES_PER_MS_MIN)
         remembers = self._store.remembers(tail)
-        promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, tail.floor, entries)
+        promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, previous, entries)
         self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, promise))
 
     def on_accept(self, member: int, message: Accept, tail: Tail, age_ms: float) -> bool:

@@ -39,6 +39,7 @@ EAGER_MS: Final = 1_000.0
 """For this long after a follower has sent a transaction, it gets each entry at once, as its next one reads them."""
 TAIL_BYTES_MAX: Final = 16 * MIB
 """Requests wait while a tail is larger. With one more record, a whole tail still fits into one message."""
+LARGE_TAIL_BYTES: Final = 1 * MIB
 UNAPPLIED_KEYS_MAX: Final = 2_048
 """Requests also wait while this many keys are not applied, because a voter applies them without a pause."""
 RESPONSIVE_MS: Final = 250.0
@@ -61,8 +62,9 @@ class Reply:
 
 
 def answer(node: NodeContext, one: WaitingRequest) -> None:
-    (node.load.measures.puts if isinstance(one.request, PutRequest) else node.load.measures.gets)["ok"] += 1
-    one.answer(one.outcome)
+    if not one.answered:  # It may have timed out during its round.
+        (node.load.measures.puts if isinstance(one.request, PutRequest) else node.load.measures.gets)["ok"] += 1
+        one.answer(one.outcome)
 
 
 class Round:
@@ -155,10 +157,13 @@ class Leader:
             return
         latest = max(promises.values(), key=lambda promise: promise.last, default=None)
         if latest is not None and latest.last > tail.last:
-            self._store.accept(tail, latest.floor, latest.entries)
+            self._store.accept(tail, latest.previous, latest.entries)
         for follower in self._followers:
             promise = promises.get(follower.number)
-            follower.sent = promise.last.step if promise is not None and tail.has(promise.last) else 0
+            if promise is not None:
+                follower.sent = promise.last.step if tail.has(promise.last) else 0
+            elif tail.size_bytes > LARGE_TAIL_BYTES:  # It probably has the tail. If not, it refuses, and gets it then.
+                follower.sent = tail.last.step
         self.first, self._promises = tail.last.step + 1, {}
         self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_MS
         self._store.append(tail, Entry(numbered(self.term, self.first), {}, True))

@@ -72,14 +72,15 @@ class Promise(GroupMessage, frozen=True, tag=201):
     remembers: bool
     """False if the voter may have lost entries that it once accepted."""
     last: Ballot
-    floor: Ballot
+    previous: Ballot
+    """The entry before `entries`: the candidate's last one if the voter has it, or else the voter's floor."""
     entries: list[Entry]
 
     def weigh(self) -> int:
         return LIGHT_BYTES + sum(map(size_of, self.entries))
 
     def check(self, checks: Checks) -> None:
-        _check_entries(self.floor, self.entries, checks)
+        _check_entries(self.previous, self.entries, checks)
 
 
 class Accept(GroupMessage, frozen=True, tag=202):

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+import msgspec
 import pytest
 from hiredis import ReplyError
 
@@ -548,3 +551,60 @@ def test_writes_in_flight_survive_the_upgrade(after_ms):
     assert sorted(client.reply() for client in clients) == [1, 2, 3]
     cluster.world.run(100)
     assert cluster.nodes[2].level() == 10 and cluster.values_at(2) == [b"3", b"0"]
+
+
+class SlowLinks(GroupCluster):
+    """Each node sends 10 MB a second, one message after the other."""
+
+    def __init__(self):
+        self.busy_until_ms = {}
+        super().__init__()
+
+    def transmit(self, sender, target, message):
+        now_ms = self.world.now_ms
+        sent_ms = max(now_ms, self.busy_until_ms.get(sender, 0)) + len(msgspec.msgpack.encode(message)) // 10_000
+        self.busy_until_ms[sender] = sent_ms
+        self.world.at(sent_ms - now_ms, partial(super().transmit, sender, target, message))
+
+
+@pytest.mark.parametrize("node", GROUP)
+def test_large_values_on_slow_links_do_not_make_leaders_take_turns(node):
+    cluster = SlowLinks()
+    cluster.client(node).send(*[("SET", f"b:large{number}", bytes(7_000_000)) for number in range(2)])
+    cluster.world.run(1_000)
+    for other in GROUP:
+        cluster.client(other).call("INCR", "b:x")
+    cluster.world.run(4_000)
+    assert all(isinstance(cluster.client(other).call("INCR", "b:x"), int) for other in GROUP * 2)
+    assert len({message.term for _, _, message in cluster.sent if isinstance(message, Prepare)}) <= 3
+
+
+def test_a_publish_is_not_sent_if_the_writes_of_its_transaction_fail():
+    cluster = GroupCluster()
+    subscriber = cluster.client(1)
+    subscriber.call("SUBSCRIBE", "news")
+    assert cluster.client(1).multi([("SET", "b:x", 1), ("PUBLISH", "news", "done")]) == [b"OK", 1]
+    assert subscriber.pushed() == [[b"message", b"news", b"done"]]
+    cluster.kill(2)
+    cluster.kill(3)
+    cluster.world.run(100)
+    for writes in ([("SET", "b:x", 2)], TRANSFER):
+        assert str(cluster.client(1).multi([*writes, ("PUBLISH", "news", "done")])).startswith("UNAVAILABLE")
+    assert len(subscriber.pushed()) == 1
+
+
+def test_a_late_prepare_does_not_hide_entries_from_the_next_term_of_its_sender():
+    cluster = GroupCluster()
+    cluster.drops = lambda sender, target, message: target == 3
+    assert cluster.client(1).call("SET", "b:x", 1) == b"OK"
+    cluster.kill(1)
+    cluster.drops = lambda sender, target, message: isinstance(message, Prepare)
+    group, voter = cluster.nodes[3].groups.groups[GROUP], cluster.nodes[2].groups.groups[GROUP]
+    group.take_over()
+    late = Prepare(cluster.nodes[3].view.version, GROUP, group.leader.term, group.tail.last)
+    group.step_down()
+    group.take_over()
+    voter.on_term(group.leader.term)
+    cluster.drops = lambda sender, target, message: False
+    cluster.transmit(3, 2, late)
+    assert cluster.client(3).call("INCR", "b:x") == 2
