@@ -75,6 +75,12 @@ def test_a_node_that_was_given_up_keeps_its_transactions_until_it_is_told(make_c
     stock(cluster)
     with client(cluster) as db:
         db.mset({f"bank:{number}": number for number in range(20)})
+
+    def all_applied() -> bool:  # A node that is given up drops the transactions that are only in its logs.
+        members = json.loads(run(cluster, "status", "--json"))["members"]
+        return not any(member["report"]["groups"]["tail_bytes"] for member in members)
+
+    eventually("all nodes have applied the transactions", all_applied)
     cluster.node(4).kill()
     eventually("n4 is given up", lambda: cluster.cli("leave", "n4", "--stopped", "--yes").returncode == 0)
     node, path = cluster.node(4), cluster.plan.data_path(cluster.members[3])
