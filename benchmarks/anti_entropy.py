@@ -32,7 +32,7 @@ from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.node.repair.saved_trees import remove_trees
+from quorate.node.repair.saved_trees import PREFIX
 from quorate.storage.envelope import digest_of, pack
 
 BATCH = 5_000
@@ -118,7 +118,7 @@ def store_of(nodes: Nodes, number: int) -> Iterator[RocksDbEngine]:
     path = nodes.plan.path / nodes.members[number - 1].name / "store"
     engine = RocksDbEngine(path, lambda callback: None)
     try:
-        remove_trees(engine)
+        engine.write([(Space.META, key, None) for key, _ in engine.scan(Space.META, PREFIX, PREFIX + b"\xff" * 9)])
         yield engine
     finally:
         engine.close()

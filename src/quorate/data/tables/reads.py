@@ -76,7 +76,8 @@ class Page(NamedTuple):
 
 
 def weight(whole_size: int, entry_size: int) -> int:
-    """Read up to `limit` items, or fewer at 1 MB or if they take much memory. Items outside `index` are skipped."""
+    """The bytes that an index entry counts towards a full page. Its whole item is in memory, so a share of that counts
+    too."""
     return max(entry_size, whole_size // limits.ITEM_BYTES_PER_PAGE_BYTE)
 
 
