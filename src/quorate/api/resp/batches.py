@@ -39,6 +39,7 @@ from quorate.dynamo.versions.record import Context
 
 EXEC: Final = b"EXEC"
 _PUBLISHING: Final = ("publish", "spublish")
+_LOADING: Final = ("script", "function")
 _COMMANDS_PER_STEP: Final = 1_024
 _ARGUMENTS_PER_STEP: Final = 8_192
 _IN_THE_MIDDLE: Final = (
@@ -216,7 +217,7 @@ def _patterns_of(connection: RespConnection, arguments: list[bytes]) -> list[byt
 def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set[bytes]) -> _Use | None:
     """Return how a command uses `conflicts=none` buckets, if it does. `keys` ends with `patterns` patterns of SORT."""
     writes, blocks = "write" in command.flags, BLOCKING in command.flags
-    if command.name in _PUBLISHING:
+    if command.name in _PUBLISHING or command.name in _LOADING:
         return _Use(command.name, [], False, False)
     runs_on_copies = command.first_key and command.run is not None
     if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags and not runs_on_copies:
@@ -270,6 +271,8 @@ def _runs_first(
             if watched or place > min(inside):
                 raise CallerError(_IN_THE_MIDDLE.format(use.name))
             first = place + 1
+        elif not first and not watched and use.name in _LOADING and place < transaction.places[0]:
+            first = place + 1  # The transaction may call the script that it loads.
     return first
 
 
