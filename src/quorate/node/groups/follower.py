@@ -14,7 +14,7 @@ from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.consensus.registers import ROUND_MAX
 from quorate.node.context import NodeContext
-from quorate.node.groups.messages import Accept, Accepted, Entry, GroupMessage, Prepare, Promise
+from quorate.node.groups.messages import Accept, Accepted, Entry, GroupMessage, Prepare, Promise, size_of
 from quorate.node.groups.tail import Tail, is_same_term
 from quorate.node.pages.layout import may_be_paged
 from quorate.storage.commit_queue import no_waiter
@@ -50,7 +50,7 @@ class Follower:
             term, due_ms = self._sending.get(tail.voters, (None, 0.0))
             if term == message.term and now_ms < due_ms:
                 return
-            self._sending[tail.voters] = (message.term, now_ms + len(tail.voters) * tail.size_bytes / BYTES_PER_MS_MIN)
+            self._sending[tail.voters] = (message.term, now_ms + sum(map(size_of, entries)) / BYTES_PER_MS_MIN)
         remembers = self._store.remembers(tail)
         promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, previous, entries)
         self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, promise))

@@ -30,7 +30,7 @@ log: Final = logging.getLogger(__name__)
 PREPARE_MS: Final = 100.0
 """How often a takeover asks the voters that have not answered."""
 TAKEOVER_MS: Final = 5_000.0
-"""The most time that a takeover should need, with the largest tail. One for which no request waits is then given up."""
+"""A takeover for which no request waits is given up after this long. The largest tail should have arrived by then."""
 _NO_ANSWER: Final = "no majority of the replicas has answered in time"
 _NOT_EVERYWHERE: Final = "conflicts is being changed, and not every replica has answered in time"
 _FATE_UNKNOWN: Final = "the leader of the key's replicas has changed during the write"
@@ -62,7 +62,6 @@ class Group:
         self._draining_for: set[int] = set()
         self.term_ms = self.heard_ms = node.ports.clock.monotonic_ms()
         """When the term last changed, and when its leader last sent entries."""
-        self._backoff_ms = 0.0
 
     # --- terms ---
 
@@ -78,8 +77,7 @@ class Group:
         is_moving = node.view.ring.transition is not None or bool(node.view.metadata.switching)
         self._copier = Copier(node, leader, self._on_progress) if is_moving else None
         leader.answers_early &= not is_moving  # A write must then reach the new replicas before its reply.
-        self.leader = leader
-        self._note_term(term)
+        self.leader, self.term_ms = leader, node.ports.clock.monotonic_ms()
         node.ports.count("group_takeovers")
         if term.round > 1:  # Each new ring version begins a first round, which is no news.
             log.info("taking the lead of the replicas %s", ", ".join(node.peers.names(list(self.tail.voters))))
@@ -99,27 +97,9 @@ class Group:
     def on_term(self, term: Ballot) -> None:
         """Follow `term` if it is the highest so far."""
         if term > self.tail.promised:
-            self._note_term(term)
             self._node.storage.tails.promise(self.tail, term)
-            self.heard_ms = self.term_ms
+            self.term_ms = self.heard_ms = self._node.ports.clock.monotonic_ms()
             self.step_down()
-
-    def _note_term(self, term: Ballot) -> None:
-        """If the last term was short, give `term` twice as long.
-
-        A takeover sends the tail, which makes the new leader slow. If the others took over because of that, none would
-        finish.
-        """
-        now_ms = self._node.ports.clock.monotonic_ms()
-        lasted_ms, self.term_ms = now_ms - self.term_ms, now_ms
-        is_short = term.round > 1 and lasted_ms < TAKEOVER_MS
-        self._backoff_ms = min(2 * max(lasted_ms, self._backoff_ms), TAKEOVER_MS) if is_short else 0.0
-
-    def backs_off(self) -> bool:
-        """True while a leader that is slow, but connected, must not be replaced."""
-        node, leader = self._node, self.tail.promised.proposer
-        is_young = node.ports.clock.monotonic_ms() - self.term_ms < self._backoff_ms
-        return is_young and leader != node.ports.number and node.peers.connected(leader)
 
     def step_down(self) -> None:
         leader, self.leader = self.leader, None

@@ -204,6 +204,7 @@ class Leader:
         self._has_transaction |= in_transaction
         if push is not None:
             self._pushes.setdefault(self.tail.last.step + 1, []).append(push)
+        self._seal_soon()  # Some writes have no reply to hold. They must not pile up.
 
     def awaits_sync(self, key: bytes) -> bool:
         """True if a reply that depends on `key` must wait for a sync."""
@@ -221,6 +222,9 @@ class Leader:
         else:
             self._replies.append(reply)
         self._origin = origin or self._origin
+        self._seal_soon()
+
+    def _seal_soon(self) -> None:
         if not self._is_open:
             self._is_open = True
             self._node.ports.scheduler.call_soon(self._seal)

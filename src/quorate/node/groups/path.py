@@ -157,26 +157,17 @@ class _PutForward(RegisterForward):
         else:
             super()._on_failure(failure)
 
-    def _on_late_target(self) -> None:
-        leader = self._groups.protected_leader(self.job.placement)
-        if leader not in (0, self.target) and self._may_be_repeated() and self._remaining_ms() > 1:
-            self._restart()
-        else:
-            super()._on_late_target()
-
     def _may_take_over(self) -> bool:
         return self._may_lead and self._may_be_repeated()
 
     def _should_take_over(self, is_last_third: bool) -> bool:
-        if self._groups.protected_leader(self.job.placement):
-            return False
         return (self._leads_for_sender or self._may_take_over()) and (is_last_third or self._has_target_stopped())
 
     def _may_retry(self) -> bool:
         return self._leads_for_sender or super()._may_retry()
 
     def _give_up(self) -> None:
-        if self._leads_for_sender and self.may_have_arrived and not self._groups.protected_leader(self.job.placement):
+        if self._leads_for_sender and self.may_have_arrived:
             self._groups.take_over(self.job.placement)
         super()._give_up()
 
@@ -184,8 +175,7 @@ class _PutForward(RegisterForward):
 class _GetForward(ForwardOperation):
     def __init__(self, path: GroupPath, get: Get, targets: list[int], may_lead: bool) -> None:
         super().__init__(path.parts, get, targets, False)
-        self.candidates, self._may_lead = targets, may_lead
-        self._groups = path.groups
+        self._may_lead = may_lead
 
     def _on_failure(self, failure: Failure) -> None:
         if failure is UNCONFIRMED_GET:
@@ -195,19 +185,10 @@ class _GetForward(ForwardOperation):
         else:
             super()._on_failure(failure)
 
-    def _on_late_target(self) -> None:
-        leader = self._groups.protected_leader(self.job.placement)
-        if leader not in (0, self.target) and self._remaining_ms() > 1:
-            self._restart()
-        else:
-            super()._on_late_target()
-
     def _may_take_over(self) -> bool:
         return self._may_lead
 
     def _should_take_over(self, is_last_third: bool) -> bool:
-        if self._groups.protected_leader(self.job.placement):
-            return False
         detector = self.parts.peers.detector
         return self._may_lead and (is_last_third or self.target in detector.silent or self.target in detector.suspects)
 

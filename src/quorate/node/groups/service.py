@@ -106,16 +106,7 @@ class Groups:
         if tail is None or tail.promised.ring_version <= self._store.forgot:
             return 0
         leader = tail.promised.proposer
-        return leader if leader in voters and (self._node.peers.usable(leader) or self._backs_off(voters)) else 0
-
-    def protected_leader(self, placement: Placement) -> int:
-        """The partition's leader, while this node must not replace it for being slow. Otherwise 0."""
-        voters = self.voters_of(placement)
-        return self.known_leader(voters) if self._backs_off(voters) else 0
-
-    def _backs_off(self, voters: tuple[int, ...]) -> bool:
-        group = self.groups.get(voters)
-        return group is not None and group.backs_off()
+        return leader if leader in voters and self._node.peers.usable(leader) else 0
 
     def route(self, voters: tuple[int, ...]) -> list[int]:
         """The voters to which this node's own requests go, in order.
@@ -123,8 +114,8 @@ class Groups:
         If the leader is out of reach, another voter comes first, as only the link to the leader may have failed.
         """
         node, own = self._node, self._node.ports.number
+        usable = [voter for voter in in_leader_order(voters) if node.peers.usable(voter)]
         tail, leader = self._store.tails.get(voters), self.known_leader(voters)
-        usable = [voter for voter in in_leader_order(voters) if voter == leader or node.peers.usable(voter)]
         if leader:
             usable.sort(key=lambda voter: voter != leader)
         elif tail is not None and tail.promised.proposer:
@@ -378,7 +369,7 @@ class Groups:
         silent_ms = now_ms - group.heard_ms - 2 * self._node.peers.patience_ms(tail.voters)
         if group.leader is None and not any(self._node.peers.connected(one) for one in tail.voters if one != own):
             self._store.fail_readers(tail)  # Their coordinators then ask other replicas.
-        if group.leader is not None or silent_ms < SILENT_MS or group.backs_off():
+        if group.leader is not None or silent_ms < SILENT_MS:
             if self._store.is_awaited(tail) or not self._store.remembers(tail):
                 self._hurry(tail.voters)
         elif self._view.ring.transition is None and tail.voters not in self._own_groups(False):

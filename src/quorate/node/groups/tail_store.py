@@ -146,6 +146,7 @@ class TailStore:
             tail.clear()
         if not tail.has(previous):
             self.apply(tail, tail.known_decided(previous))
+            self.fail_readers(tail)  # The entries that they wait for are dropped, and may have been decided.
             self._cut_after(tail, min(tail.applied, previous.step))
             self.on_gap()
             self._drop_up_to(tail, previous)

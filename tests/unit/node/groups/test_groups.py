@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from functools import partial
 
 import msgspec
@@ -568,7 +569,7 @@ class SlowLinks(GroupCluster):
 
 
 @pytest.mark.parametrize("node", GROUP)
-def test_large_values_on_slow_links_do_not_make_leaders_take_turns(node):
+def test_a_group_recovers_from_large_values_on_slow_links(node):
     cluster = SlowLinks()
     cluster.client(node).send(*[("SET", f"b:large{number}", bytes(7_000_000)) for number in range(2)])
     cluster.world.run(1_000)
@@ -576,7 +577,7 @@ def test_large_values_on_slow_links_do_not_make_leaders_take_turns(node):
         cluster.client(other).call("INCR", "b:x")
     cluster.world.run(4_000)
     assert all(isinstance(cluster.client(other).call("INCR", "b:x"), int) for other in GROUP * 2)
-    assert len({message.term for _, _, message in cluster.sent if isinstance(message, Prepare)}) <= 3
+    assert sum(len(msgspec.msgpack.encode(message)) for _, _, message in cluster.sent) < 16 * 7_000_000
 
 
 def test_a_publish_is_not_sent_if_the_writes_of_its_transaction_fail():
@@ -608,3 +609,43 @@ def test_a_late_prepare_does_not_hide_entries_from_the_next_term_of_its_sender()
     cluster.drops = lambda sender, target, message: False
     cluster.transmit(3, 2, late)
     assert cluster.client(3).call("INCR", "b:x") == 2
+
+
+@pytest.mark.parametrize("slow", [1, 3], ids=["the leader", "a follower"])
+def test_one_slow_voter_does_not_stop_the_other_two(slow):
+    cluster, sent = GroupCluster(), []
+    cluster.delay_ms[slow] = 400
+    for _ in range(50):
+        for node in GROUP:
+            client = cluster.client(node)
+            client.send(["INCR", "b:x"])
+            sent += [client] if node != slow else []
+        cluster.world.run(200)
+    assert sum(not isinstance(client.reply(), int) for client in sent) == 0
+
+
+def test_records_that_speculative_reads_rewrite_do_not_fill_the_leader():
+    cluster, keys = GroupCluster(level=9), [b"large%d" % number for number in range(3)]
+    for key in keys:
+        assert cluster.client(1).call("SET", b"b:" + key, bytes(6_000_000)) == b"OK"
+    cluster.raise_level()
+    cluster.world.run(500)
+    assert cluster.client(1).call("INCR", "b:x") == 1
+    cluster.world.run(500)
+    client = cluster.client(1)
+    client.send_multi([("INCR", "b:x"), *[("STRLEN", b"b:" + key) for key in keys]])
+    cluster.world.run(2)
+    for _ in range(4):  # The transaction loses a race, and then locks and reads its keys.
+        cluster.client(1).send(["INCR", "b:x"])
+        cluster.world.run(2)
+    client.reply()
+    cluster.world.run(10_000)
+    assert isinstance(cluster.client(1).call("INCR", "b:x"), int)
+
+
+@pytest.mark.parametrize("last", [("PUBLISH", "news", 1), ("EXISTS", "c:absent")])
+def test_a_transaction_can_call_the_script_that_it_loads(last):
+    script = "return redis.call('INCR', KEYS[1])"
+    digest = hashlib.sha1(script.encode()).hexdigest()
+    commands = [("SCRIPT", "LOAD", script), ("EVALSHA", digest, 1, "b:x"), last]
+    assert GroupCluster().client(2).multi(commands) == [digest.encode(), 1, 0]
