@@ -55,7 +55,7 @@ def measure(size: int, loss: float, changes: int) -> Figures:
         cluster.bytes = 0
         gossip.announce(replace(gossip.own.facts, confirmed=rank))
         own = gossip.own
-        state_rounds.append(cluster.rounds_until(lambda other: other.state(number) == own))  # noqa: B023
+        state_rounds.append(cluster.rounds_until(lambda other: other.table.state(number) == own))  # noqa: B023
         change_bytes.append(cluster.bytes / size - state_rounds[-1] * quiet_bytes)
         cluster.rings[rank] = cluster.rings[RING]
         gossip.set_ring(rank, cluster.rings[rank])
