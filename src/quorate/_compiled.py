@@ -43,6 +43,7 @@ CONSTANTS: Final = (
     "quorate/api/resp/subscriptions.py",
     "quorate/api/resp/tracking.py",
     "quorate/base/databases.py",
+    "quorate/base/failure.py",
     "quorate/base/feature_level.py",
     "quorate/base/hyperloglog.py",
     "quorate/base/limits.py",

@@ -63,7 +63,7 @@ class Started:
         self.ended: list[ExchangeFigures] = []
         anti_entropy: AntiEntropy = cluster.nodes[node].anti_entropy
         run(
-            anti_entropy.exchange_with(peer, anti_entropy.exchange(peer, anti_entropy.note, bucket)),
+            anti_entropy.exchange_with(anti_entropy.exchange(peer, anti_entropy.note, bucket)),
             self.ended.append,
         )
 
