@@ -16,12 +16,12 @@ from quorate.base.errors import OutcomeUnknown
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client import asynchronous as aio
 from quorate.client import asynchronous_indexes as indexes
-from quorate.client import asynchronous_locks as locks
 from quorate.client import asynchronous_transactions as transactions
 from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.connections.tls import without_scheme
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
+from quorate.client.synchronous_locks import Lock
 from quorate.client.values import Codec, Got, got_of_reply, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
@@ -58,25 +58,6 @@ class Changes(Blocking[indexes.Changes]):
     @property
     def incomplete(self) -> bool:
         return self._inner.incomplete
-
-
-class Lock(Blocking[locks.Lock]):
-    acquire = blocking(locks.Lock.acquire)
-    extend = blocking(locks.Lock.extend)
-    release = blocking(locks.Lock.release)
-    __exit__ = blocking(locks.Lock.__aexit__)
-
-    def __enter__(self) -> Lock:
-        self.acquire()
-        return self
-
-    @property
-    def token(self) -> int:
-        return self._inner.token
-
-    @property
-    def seconds_left(self) -> float:
-        return self._inner.seconds_left
 
 
 class TransactionBucket(Blocking[transactions.TransactionBucket]):
