@@ -142,7 +142,7 @@ def a_restore_discards_all_intents(patches: Patches) -> None:
 def a_backup_does_not_pause_transactions(patches: Patches) -> None:
     patches.replace(run, "BACKUP_SHARE", 1.0)  # Few backups meet a commit between two copies, so every seed takes one.
     patches.replace(BackupPause, "drain", lambda self, done: done(None))
-    patches.replace(BackupPause, "freeze", lambda self: None)
+    patches.replace(BackupPause, "freeze", lambda self, done: done(True))
 
 
 @mutant("A key loses the trace of a transaction together with its intent or mark.", ("force",), BRIEF, WHY)
