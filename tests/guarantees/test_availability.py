@@ -84,7 +84,8 @@ def test_p99_stays_within_three_times_healthy_and_hardly_anything_fails(delay_ms
         ]
         assert sum(extra) <= 150 + 0.1 * 7_000 / len(others), "the first burst, and a tenth"
         assert node.load.concurrency.limit == node.load.concurrency.limit_max, "they are not overloaded themselves"
-        assert slow in node.peers.detector.suspects or slow in node.peers.detector.slow
+        detector = node.peers.detector  # A node that has never seen it answer quickly takes it for a distant one.
+        assert slow in {*detector.suspects, *detector.slow, *detector.farther}
 
 
 @pytest.mark.slow

@@ -90,6 +90,7 @@ def test_a_call_may_be_interrupted_anywhere(connected: bool) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # A recorded warning would keep its client alive.
 def test_connecting_may_be_interrupted_anywhere() -> None:
     of_other_tests = set(threading.enumerate())
     with FakeCluster(1) as cluster:

@@ -211,6 +211,10 @@ def test_a_write_is_unknown_if_a_removal_hides_an_acknowledged_one(fields: int, 
 # --- A put that reaches a replica through repair first still replaces older increments, and leaves later ones.
 
 
+FORGETS = [False, pytest.param(True, marks=pytest.mark.sources)]
+"""A compiled object cannot be made to forget: calling its `__init__` again does nothing."""
+
+
 def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, skew_ms=0, forgets=False):
     """The put's coordinator has `missed` a write, and the second replica hears of the put through the first."""
     cluster, answers = SlowLinks(conflicts), []
@@ -250,7 +254,7 @@ def test_an_overtaken_put_that_leaves_older_elements_is_caught() -> None:
 
 @always_writable
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a", adding("SADD", "m", 200)], ids=["sum", "set", "large"])
-@pytest.mark.parametrize("forgets", [False, True])
+@pytest.mark.parametrize("forgets", FORGETS)
 def test_a_missed_write_with_a_fast_clock_may_be_a_later_one(conflicts: str, missed: str, forgets: bool) -> None:
     _, answer = overtaken_put(conflicts, missed, "KV.GET @", delete=True, skew_ms=5_000, forgets=forgets)
     assert isinstance(answer, Failure) and answer.kind == "unknown"
@@ -271,7 +275,7 @@ def test_increments_that_build_on_the_put_alone_stay(conflicts: str) -> None:
 
 
 @always_writable
-@pytest.mark.parametrize("forgets", [False, True])
+@pytest.mark.parametrize("forgets", FORGETS)
 @pytest.mark.parametrize("delete", [False, True])
 def test_an_increment_after_a_put_that_has_missed_nothing_stays(conflicts: str, forgets: bool, delete: bool) -> None:
     cluster, answer = overtaken_put(conflicts, "GET @", "INCR @", delete, forgets=forgets)

@@ -133,10 +133,12 @@ def test_a_part_needs_the_context_of_its_own_key() -> None:
 
 @pytest.mark.parametrize(("conflicts", "kind"), [one for one in EVERY_TYPE if one[0] == "none"])
 @pytest.mark.parametrize("members", [20, 300])
-def test_a_part_in_a_transaction_is_stored_unchecked(conflicts: str, kind: str, members: int) -> None:
+def test_a_part_in_a_transaction_is_checked_only_at_the_leader(conflicts: str, kind: str, members: int) -> None:
     cluster = TaggedCluster(f"conflicts={conflicts}")
     part = begin(cluster, "b:k", members, kind=kind)[1]
-    assert b"UNCHECKED" in cluster.call(1, f"MULTI; EXISTS b:k; {part}; EXEC")
+    is_small_enough_for_the_leader = members == 20
+    reply = b"OK" if is_small_enough_for_the_leader else b"UNCHECKED"
+    assert cluster.call(1, f"MULTI; EXISTS b:k; {part}; EXEC") == [1, reply]
     assert f'"{2 * members}-0"'.encode() in cluster.call(1, "KV.GET b:k")[1][0][0]
 
 
