@@ -435,6 +435,8 @@ class Cluster:
                 found[number] = max(1, len(node.bootstrap.partitions))
         return found
 
+    filling = bootstrap  # The name that an example of 0.10 uses.
+
     # Clocks.
 
     def jump(self, number: int, by_ms: float) -> None:
