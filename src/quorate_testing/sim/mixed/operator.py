@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from quorate.base.failure import Failure
@@ -97,6 +98,19 @@ class Operator:
                 )
 
         self.order(give)
+
+    def seal_stores(self) -> None:
+        """Do what a real backup does before it copies a store: an acknowledged write may still be only in the tails of
+        its replica group."""
+
+        def seal(node: Node, _: Node, reply: Reply) -> None:
+            unapplied = Failure("unavailable", "a store lacks the last writes of its replica groups")
+            node.backup_pause.seal(lambda lacking: reply(unapplied if lacking else Admin({})))
+
+        for number in self._cluster.awaited():
+            node = self._cluster.machines[number].node
+            assert node is not None
+            self.order(partial(seal, node))
 
     def back_up(self, bucket: str) -> Backup:
         """Of a register's copies, only those of the highest ballot count, as in `node.restore.merged_records`."""

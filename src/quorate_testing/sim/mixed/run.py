@@ -384,6 +384,9 @@ class MixedSimulation:
         bucket, operator = rng.choice(self._buckets), self._operator
         backup = self._backups.pop(bucket.name, None)
         if backup is None:
+            if bucket.conflicts == ("none",):
+                operator.seal_stores()
+                self._settle()
             backup = operator.back_up(bucket.name)
             if rng.chance(0.5):
                 self._backups[bucket.name] = backup
