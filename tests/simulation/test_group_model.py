@@ -168,6 +168,31 @@ def test_a_scene_fails_only_with_its_planted_bug(bug):
         play(SCENES[bug], bug)
 
 
+def test_a_floor_may_pass_entries_that_no_message_has_called_durable():
+    """Nodes 0 and 1 each learn as leaders that an entry is durable, and apply it without telling anyone."""
+    scene = Scene(Node)
+    scene.write()
+    for leader in scene.nodes[:2]:
+        leader.take_over(OLD)
+        scene.deliver()
+        for node in scene.nodes:
+            node.sync()
+        leader.replicate(OLD)
+        scene.deliver()
+        leader.checkpoint(OLD)
+        leader.sync()
+    scene.nodes[2].take_over(OLD)
+    scene.deliver()
+    for node in scene.nodes:
+        node.sync()
+    scene.nodes[2].replicate(OLD)
+    scene.deliver()
+    assert scene.nodes[2].replica(OLD).tail.floor == 1
+    scene.write(leader=2)
+    scene.write(leader=2)
+    scene.settle()
+
+
 @pytest.mark.extended
 def test_the_protocol_passes_the_seeds_of_the_planted_bugs():
     seen = sum((search(seed) for seed in sorted(set(SEEDS.values()))), Counter())

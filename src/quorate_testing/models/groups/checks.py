@@ -112,7 +112,12 @@ class Invariants:
                 if group in self._closed and tail.end > len(durable):
                     raise Violation(f"two histories: {tail.term} has an entry although its group is closed")
                 self._latest[group] = tail
-            durable += tail.entries[len(durable) - tail.floor : max(0, message.durable - tail.floor)]
+
+    def on_durable(self, group: Group, tail: Tail, last: int) -> None:
+        """Copy the entries up to `last`, which a leader has declared durable. It may drop them before it says so."""
+        durable = self._durable[group]
+        if tail.floor <= len(durable) < last:
+            durable += tail.entries[len(durable) - tail.floor : last - tail.floor]
 
     def check_disks(self, ring: Ring, nodes: Sequence[Node], wiped: Node | None) -> None:
         """Raises `Violation`. The node that was `wiped` last may lack records until it has synced them again."""

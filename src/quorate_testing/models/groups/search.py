@@ -121,9 +121,15 @@ class World:
         number, version, node = sender.number, sender.ring.version, self.nodes[receiver]
         self.invariants.on_message(message)
         if node is sender:
-            node.receive(number, version, message)
+            self._arrive(node, number, version, message)
         else:
-            self.in_flight.append((number, receiver, lambda: node.receive(number, version, message)))
+            self.in_flight.append((number, receiver, lambda: self._arrive(node, number, version, message)))
+
+    def _arrive(self, node: Node, sender: int, version: int, message: Message) -> None:
+        group = message.group
+        tail = node.replica(group).tail  # The message may raise the floor.
+        node.receive(sender, version, message)
+        self.invariants.on_durable(group, tail, node.durable.get(group, 0))
 
     def reachable(self, node: Node) -> list[Node]:
         peers = [peer for peer in self.nodes if self._connected(node.number, peer.number)]
