@@ -154,6 +154,18 @@ def test_a_voter_that_has_lost_power_recovers_without_any_request():
     assert cluster.client(2).call("INCR", "b:x") == 1
 
 
+def test_a_voter_that_has_lost_power_and_missed_a_takeover_recovers_without_any_request():
+    cluster = GroupCluster()
+    cluster.kill(2)
+    cluster.engines[2].lose_power()
+    cluster.nodes[3].groups.groups[GROUP].take_over()
+    cluster.world.run(1_000)
+    cluster.come_back(2)
+    cluster.world.run(15_000)
+    cluster.kill(1)
+    assert cluster.client(2).call("INCR", "b:x") == 1
+
+
 def test_full_disks_serve_the_last_writes_and_refuse_new_ones():
     cluster = GroupCluster()
     assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
