@@ -317,6 +317,23 @@ class Executor:
             return True
         return not self._loads.is_complete(key, self._node.view.bucket_of(key).scheme)
 
+    def load_early(self, leader: Leader, job: Job) -> bool:
+        """Load the job's key during a takeover, if voters are distant. Returns True if the job has paused for that.
+
+        One after the other, the round trips to forward, take over, load and write could exceed the time limit. A load
+        does not depend on the term: later writes are in the adopted tail, or else leave a gap, which voids the load.
+        """
+        if leader.first or not self._node.peers.patience_ms(leader.tail.voters):
+            return False
+        try:
+            held = latest_record(self._registers, leader.tail, leader, job.key)
+        except StorageError:
+            return False  # `step` reports it.
+        must_load = self._must_load(leader, job.key, held)
+        if must_load:
+            self._load(job, [job.key])
+        return must_load
+
     def _load(self, job: Job, keys: list[bytes]) -> None:
         node = self._node
 

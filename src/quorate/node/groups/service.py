@@ -220,7 +220,8 @@ class Groups:
             leader = group.leader
             job.awaits_former_group = bool(placement.sides) and not self._has_inherited(placement)
             if leader is None or not leader.has_room or job.awaits_former_group:
-                group.parked.append(job)
+                if leader is None or job.awaits_former_group or not self.executor.load_early(leader, job):
+                    group.parked.append(job)
                 return False
             if not self.executor.step(leader, job):
                 return False

@@ -291,6 +291,15 @@ def test_a_node_whose_requests_wait_for_other_regions_is_not_taken_for_overloade
     assert limits == {NodeOptions().in_flight_requests_max}
 
 
+def test_the_first_write_of_a_distant_group_ends_within_the_time_limit() -> None:
+    """It is forwarded to a voter that must take over, load the key and replicate, at 300 ms for each round trip."""
+    places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
+    together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")
+    cluster = SmallCluster(6, defaults=together, regions=("ap", "eu"), places=places)
+    assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
+    assert [cluster.counter(name) for name in ("forwards", "group_takeovers", "group_loads")] == [1, 1, 1]
+
+
 @pytest.mark.slow
 def test_the_second_phase_of_a_write_without_conflicts_is_not_measured_from_the_first() -> None:
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
