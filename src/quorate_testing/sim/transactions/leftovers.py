@@ -8,6 +8,7 @@ from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.node.consensus.registers import pending_in
+from quorate.node.node import Node
 from quorate.node.transactions.intent_types import Pending
 from quorate.storage.envelope import unpack
 from quorate_testing.sim.cluster import Cluster
@@ -43,17 +44,21 @@ def members_with_needed_commit_records(cluster: Cluster) -> list[int]:
         number
         for number, machine in cluster.machines.items()
         if machine.node is not None
-        and any(
-            mark.transaction in intents
-            for one in machine.node.storage.registers.open.values()
-            for mark in one.commit_records
-        )
+        and any(mark.transaction in intents for _, one in _open_at(machine.node) for mark in one.commit_records)
     ]
 
 
 def _open(cluster: Cluster) -> list[tuple[bytes, Pending]]:
     nodes = [machine.node for machine in cluster.machines.values() if machine.node is not None]
-    return [item for node in nodes for item in node.storage.registers.open.items()]
+    return [item for node in nodes for item in _open_at(node)]
+
+
+def _open_at(node: Node) -> list[tuple[bytes, Pending]]:
+    """Most intents are resolved before a checkpoint applies them, so they are only ever in a group's tail."""
+    latest: dict[bytes, Pending | None] = dict(node.storage.registers.open)
+    for tail in node.storage.tails.busy:
+        latest.update({key: pending_in(body) for key, body in tail.recent.items()})
+    return [(key, pending) for key, pending in latest.items() if pending is not None]
 
 
 def progress(cluster: Cluster, coordinator: int) -> str:
