@@ -42,8 +42,9 @@ def contents(client: Client) -> list[Any]:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("commands", COMMANDS, ids=lambda commands: commands[0][0])
+@pytest.mark.parametrize("at_leader", [True, False], ids=["at the leader", "optimistic"])
 def test_whichever_request_fails_the_reply_is_true(
-    commands: list[tuple[Any, ...]], monkeypatch: pytest.MonkeyPatch
+    commands: list[tuple[Any, ...]], at_leader: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for healthy in count():
         clients = Clients(3)
@@ -61,6 +62,10 @@ def test_whichever_request_fails_the_reply_is_true(
         store.get, store.put, store.keys = failing(node.get), failing(node.put), failing(node.keys)
         with monkeypatch.context() as patch:
             patch.setattr(client.connection, "store", store)
+            if at_leader:
+                patch.setattr(client.connection.server.database, "store", store)  # Programs are sent through it.
+            else:
+                patch.setattr(node.transactions(), "may_run", lambda keys: False)
             reply = str(client.call(*commands[-1]))
         if not reply.startswith(("UNAVAILABLE", "UNKNOWN")):
             break
