@@ -28,7 +28,7 @@ from local_nodes import Nodes
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.errors import QuorateError
-from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.base.keyspace import canonical_name, prefix_end, slot_of_name, storage_key
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
@@ -118,7 +118,7 @@ def store_of(nodes: Nodes, number: int) -> Iterator[RocksDbEngine]:
     path = nodes.plan.path / nodes.members[number - 1].name / "store"
     engine = RocksDbEngine(path, lambda callback: None)
     try:
-        engine.write([(Space.META, key, None) for key, _ in engine.scan(Space.META, PREFIX, PREFIX + b"\xff" * 9)])
+        engine.write([(Space.META, key, None) for key, _ in engine.scan(Space.META, PREFIX, prefix_end(PREFIX))])
         yield engine
     finally:
         engine.close()
