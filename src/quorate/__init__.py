@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from quorate.client.synchronous import Bucket, Client, Transaction, connect
     from quorate.client.values import Codec, Got, Sibling
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 __all__ = [
     "Bucket",

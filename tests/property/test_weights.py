@@ -6,7 +6,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX, CONTEXT_ENTRIES_MAX, KEY_BYTES_MAX
-from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, Write
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.actor import ACTOR_MAX
@@ -34,9 +33,6 @@ def test_no_message_takes_more_than_it_weighs(value: bytes, entries: int, siblin
         Write(MOST, MOST, MOST, KEY, value, MOST, MOST),
         PartialWrite(MOST, MOST, MOST, KEY, ((MOST, MOST, value),) * 2 * siblings, MOST, MOST, MOST),
         HintedWrite(MOST, MOST, MOST, MOST, KEY, value, MOST),
-        RegisterAsk(MOST, MOST, MOST, KEY, BALLOT, MOST),
-        RegisterAccept(MOST, MOST, MOST, KEY, value),
-        RegisterReply(MOST, MOST, BALLOT, MOST, value, True),
         ForwardPut(MOST, MOST, MOST, PutRequest(b"b" * 64, KEY, value, TYPE, context, operation=MOST)),
         ForwardReply(MOST, GetResult(context, [sibling] * siblings)),
     ]

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
@@ -14,6 +13,7 @@ from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
+from quorate.node.groups.messages import Accept, Accepted, Prepare
 from quorate.node.requests import PutRequest
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
@@ -32,8 +32,8 @@ class LossyCluster(SmallCluster):
         super().__init__(size, defaults=properties, level=9)
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        lost = isinstance(message, RegisterAccept) and (sender in self.silent or target in self.deaf)
-        if isinstance(message, RegisterAsk | RegisterAccept | RegisterReply):
+        lost = isinstance(message, Accept) and (sender in self.silent or target in self.deaf)
+        if isinstance(message, Prepare | Accept | Accepted):
             lost = lost or not {sender, target} <= self.heard
         if not lost:
             super().transmit(sender, target, message)

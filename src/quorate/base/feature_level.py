@@ -7,6 +7,7 @@ data directories (`server.directory.data_directory`). A level is never lowered, 
 
     9    Quorate 0.10
     10   Quorate 0.11
+    11   Quorate 0.12
 
 No node runs below level 9. `compat` migrates the data directories of lower levels.
 
@@ -22,7 +23,9 @@ FEATURE_LEVEL_MIN: Final = 9
 """The lowest level at which a node runs."""
 GROUPS_LEVEL: Final = 10
 """From this level on, replica groups serve `conflicts=none` buckets."""
-FEATURE_LEVEL_MAX: Final = 10
+LEVEL_0_12: Final = 11
+"""The level that the messages and formats of Quorate 0.12 need."""
+FEATURE_LEVEL_MAX: Final = 11
 
 UPGRADE_ADVICE: Final = (
     "Stop all nodes, then start them with Quorate 0.11 or later. Or upgrade them to 0.10 first, and run `quorate level "

@@ -4,9 +4,8 @@
     format_1   records, rings and stores of the first release
     elements   the expiry of collections and counters of the second release
     rings      the migration of a ring from a lower level to `FEATURE_LEVEL_MIN`
-    per_key    the consensus of release 0.10, which runs until the feature level is raised
     startup    the migration of a data directory, when a node starts on it
 
 Read `startup.upgrading` first. Invariant: a conversion depends only on its input, so replicas that convert on their own
-get the same bytes. `startup` belongs to the layer `server` and `per_key` to `node`. The other modules are pure.
+get the same bytes. `startup` belongs to the layer `server`. The other modules are pure.
 """

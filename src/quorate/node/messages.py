@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.compat.per_key import messages as per_key
 from quorate.dynamo.gossip import gossip as gossip_protocol
 from quorate.dynamo.gossip import messages as gossip
 from quorate.dynamo.quorum import messages as quorum
@@ -33,7 +32,6 @@ from quorate.node.tombstones import messages as tombstones
 from quorate.node.transactions import messages as transactions
 
 CODEC: Final = Codec(
-    per_key,
     gossip,
     quorum,
     repair,

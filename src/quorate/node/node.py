@@ -20,8 +20,6 @@ from quorate.base.measures import Measures
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
-from quorate.compat.per_key.acceptor import Acceptor
-from quorate.compat.per_key.settling import Settling
 from quorate.dynamo.gossip.health import Health
 from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.load import Load
@@ -178,7 +176,6 @@ class Node:
         self.anti_entropy.start()
         self.health.start()
         self.peers.clocks.start()
-        Settling(self.coordinator).look()
         self.groups.start()
         self.recovery.start()
         self.dropped_buckets.on_ring()
@@ -460,7 +457,7 @@ class Node:
 
     def _make_transactions(self) -> None:
         self.backup_pause = BackupPause(self.ports, self.storage)
-        node, consensus = self.coordinator, self.coordinator.consensus
+        node, consensus = self.coordinator, self.coordinator.group_path
         self._committer = Committer(
             node, self.groups, consensus.deliveries, node.leases.origin_nodes, self.backup_pause
         )
@@ -507,7 +504,6 @@ class Node:
             ScanReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
-        Acceptor(self.coordinator)
         has_moves = self.coordinator.leases.locks.awaits_release
         stop = OrderlyStop(self.coordinator, self.introductions, has_moves)
         self.announce_stop = stop.announce

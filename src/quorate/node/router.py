@@ -22,11 +22,9 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.keyspace import bucket_name
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
-from quorate.compat.per_key.path import PerKeyPath
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.load import Load
@@ -74,13 +72,8 @@ class Router(NodeContext):
         self.lone_writes = LoneWrites(self)
         self._plain = PlainPath(self, self.live_buckets, self.lone_writes, self.leases.requeuer)
         self._merging = MergingPath(self, self.live_buckets, self.lone_writes, self.leases)
-        self._per_key = PerKeyPath(self, self.live_buckets, self.lone_writes, self.leases)
-        self.group_path = GroupPath(self._per_key, self.lone_writes)
+        self.group_path = GroupPath(self, self.live_buckets, self.lone_writes, self.leases)
         self.coordinator = self._plain
-
-    @property
-    def consensus(self) -> GroupPath | PerKeyPath:
-        return self.group_path if self.view.level >= GROUPS_LEVEL else self._per_key
 
     def get(self, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
         traffic = self.load.traffic
@@ -93,7 +86,7 @@ class Router(NodeContext):
             request = self.live_buckets.of_get(request)
         bucket = self.view.bucket(request.bucket)
         if bucket.serialised:
-            self.consensus.get(Get(bucket, request, reply, remaining_ms))
+            self.group_path.get(Get(bucket, request, reply, remaining_ms))
         else:
             self._plain.get(Get(bucket, request, reply, remaining_ms))
 
@@ -110,7 +103,7 @@ class Router(NodeContext):
             request, reply = live
         bucket = self.view.bucket(request.bucket)
         if bucket.serialised:
-            self.consensus.put(Put(bucket, request, reply, remaining_ms))
+            self.group_path.put(Put(bucket, request, reply, remaining_ms))
         elif request.changes:
             self._merging.put(Put(bucket, request, reply, remaining_ms))
         else:
@@ -134,11 +127,11 @@ class Router(NodeContext):
             ExpiryOperation(self, self.leases.grantor, request, timeout_ms, reply).start()
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
-        return (self.consensus if bucket.serialised else self._plain).new_get(bucket, placement, key, r, timeout_ms)
+        return (self.group_path if bucket.serialised else self._plain).new_get(bucket, placement, key, r, timeout_ms)
 
     def _serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Serve a key's queued requests. Choose the path anew, as the bucket's `conflicts` may have changed since."""
         if self.view.bucket_of(key).serialised:
-            self.consensus.serve_queued(key, requests, done)
+            self.group_path.serve_queued(key, requests, done)
         else:
             self._merging.serve_queued(key, requests, done)

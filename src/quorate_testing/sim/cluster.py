@@ -169,7 +169,7 @@ class Cluster:
     @cached_property
     def pins(self) -> bool:
         """True if the workload should use `placement=together`."""
-        return self.level == FEATURE_LEVEL_MAX and self.streams.stream("placement").chance(0.25)
+        return self.streams.stream("placement").chance(0.25)
 
     def _choose_level(self, level: int, may_upgrade: bool) -> None:
         self.upgrades = may_upgrade and not level and self.streams.stream("upgrade").chance(0.2)

@@ -18,7 +18,7 @@ from quorate.cli.connections import bulk_client
 from quorate.cli.import_export import exporter
 from quorate.cli.import_export.commands import export_command
 from quorate.client.wire.protocol import Command
-from quorate.compat.per_key.messages import RegisterAccept
+from quorate.node.groups.messages import Accept
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
 from quorate.node.transactions.messages import SnapshotStep
@@ -194,7 +194,7 @@ def test_a_commit_of_one_replica_stays_whole_if_that_replica_is_lost_meanwhile()
     cluster.run_until(lambda: bool(kept))
     transmit = cluster.transmit
     cluster.transmit = lambda one, other, message: (
-        None if isinstance(message, RegisterAccept) else transmit(one, other, message)
+        None if isinstance(message, Accept) else transmit(one, other, message)
     )
     kept[0]()
     cluster.world.run(5)
@@ -380,7 +380,7 @@ def test_all_parts_of_a_collection_have_one_version_if_a_replica_is_lost_between
     cluster.world.run(2_000)
     transmit, proposers = cluster.transmit, list[int]()
     cluster.transmit = lambda one, other, message: (
-        proposers.append(one) if isinstance(message, RegisterAccept) else transmit(one, other, message)
+        proposers.append(one) if isinstance(message, Accept) else transmit(one, other, message)
     )
     cluster.client(1).send(["SADD", "b:set", "new"])
     cluster.run_until(lambda: bool(proposers))

@@ -1,5 +1,4 @@
-"""What replica groups (`node.groups.path`) and release 0.10's consensus (`compat.per_key.path`) do alike with a
-request.
+"""Queues and forwards the requests for `conflicts=none` keys.
 
 Writes wait in their key's queue at the *proposer*, the replica that runs them: in a group, its leader. A get needs no
 proposer if a majority of the replicas store the same decided value.
@@ -40,18 +39,10 @@ from quorate.node.transactions.protocol import RESERVE, is_ordinary, is_repeatab
 
 
 class ConsensusPath(OrderedPath):
-    def __init__(
-        self,
-        node: NodeContext,
-        live_buckets: LiveBuckets,
-        lone_writes: LoneWrites,
-        leases: Leases,
-        other: ConsensusPath | None = None,
-    ) -> None:
-        """The `other` path shares its locks and the numbers of its writes with this one."""
+    def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, leases: Leases) -> None:
         super().__init__(node, live_buckets, lone_writes, leases)
-        self.lock_table: Final[LockTable] = LockTable(node) if other is None else other.lock_table
-        self.deliveries: Final[Deliveries] = Deliveries(node.ports.number) if other is None else other.deliveries
+        self.lock_table: Final[LockTable] = LockTable(node)
+        self.deliveries: Final[Deliveries] = Deliveries(node.ports.number)
 
     def get(self, get: Get) -> None:
         get.r = max(get.r, get.bucket.r)  # Always ask a majority: fewer replicas could miss the last write.

@@ -22,19 +22,22 @@ from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.jobs import Job as Request
 from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.ring.view import Placement
+from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.consensus.path import ConsensusPath, RegisterForward
+from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.groups.executor import Job, lacking_majority
 from quorate.node.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
 from quorate.node.groups.service import Groups
+from quorate.node.leases.service import Leases
 from quorate.node.path import request_of
 from quorate.node.requests import PutRequest
 
 
 class GroupPath(ConsensusPath):
-    def __init__(self, per_key: ConsensusPath, lone_writes: LoneWrites) -> None:
-        super().__init__(per_key.node, per_key.live_buckets, lone_writes, per_key.leases, per_key)
+    def __init__(self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, leases: Leases) -> None:
+        super().__init__(node, live_buckets, lone_writes, leases)
         self.groups: Final = Groups(self.node, self.live_buckets, self.lock_table)
 
     def _start(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:

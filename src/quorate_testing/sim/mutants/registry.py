@@ -33,7 +33,6 @@ SUBJECTS: Final = (
     "rings",
     "incarnations",
     "buckets",
-    "registers",
     "groups",
     "regions",
     "data_model",

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.compat.per_key import proposer
 from quorate.data.transactions.attempts import Attempts
 from quorate.dynamo.quorum.requests import GetRequest
 from quorate.node.consensus import proposals
@@ -16,7 +15,7 @@ from quorate.node.crdt.changes import ALWAYS
 from quorate.node.requests import PutRequest
 from quorate.node.transactions import committer, intents
 from quorate.node.transactions.backup_pause import BackupPause
-from quorate.node.transactions.protocol import ABORTED, CHECK, OPEN, PREPARE, CommitRequest, needs_sync
+from quorate.node.transactions.protocol import ABORTED, CHECK, OPEN, CommitRequest
 from quorate.node.transactions.recovery import Recovery
 from quorate_testing.sim.faults.kinds import BLACKOUT
 from quorate_testing.sim.mutants.patches import Patches
@@ -24,7 +23,7 @@ from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.transactions import run
 
-_options: Final = partial(SimOptions, workload="transactions", level=9)
+_options: Final = partial(SimOptions, workload="transactions")
 """At this level, every transaction of several keys uses intents."""
 CALM: Final = _options(seconds=4, clients=8, faults=())
 WIDE: Final = _options(seconds=2.5, nodes=7, clients=16, faults=())
@@ -149,8 +148,3 @@ def a_backup_does_not_pause_transactions(patches: Patches) -> None:
 def a_trace_is_not_inherited(patches: Patches) -> None:
     patches.replace(run, "FORCE_SHARE", 1.0)
     patches.replace(proposals, "trace_of", lambda record: 0)
-
-
-@mutant("A transaction commits before its intents are synced.", CHECKS, DARK, WHY)
-def intents_are_not_synced(patches: Patches) -> None:
-    patches.replace(proposer, "needs_sync", lambda step: needs_sync(step) and step.action != PREPARE)

@@ -14,7 +14,6 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
-from quorate.compat.per_key.messages import RegisterAccept
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.groups.messages import Accept, Accepted, LoadAsk, Prepare, Promise
@@ -479,9 +478,7 @@ def a_repeated_commit_runs_once():
 
 def a_proposal_from_before_the_upgrade_is_decided_before_it_shows():
     cluster = GroupCluster(level=9)
-    cluster.drops = lambda sender, target, message: (
-        isinstance(message, RegisterAccept) or type(message).__name__ == "TreeRoots"
-    )
+    cluster.drops = lambda sender, target, message: isinstance(message, Accept) or type(message).__name__ == "TreeRoots"
     first = cluster.preference_list(b"x")[0][0]
     assert isinstance(cluster.client(first).call("SET", "b:x", 5), ReplyError)
     cluster.raise_level()

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.compat.per_key.messages import RegisterAccept
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.messages import PeerMessage
+from quorate.node.groups.messages import Accept
 from quorate.node.requests import PutRequest
 from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.small_cluster import SmallCluster
@@ -31,7 +31,7 @@ class Cluster(SmallCluster):
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         self.sent.append(message)
-        if not (target in self.deaf and isinstance(message, RegisterAccept)):
+        if not (target in self.deaf and isinstance(message, Accept)):
             super().transmit(sender, target, message)
 
     def page(self, node: int, request: KeysRequest) -> KeysPage:
@@ -87,7 +87,7 @@ def test_a_healthy_listing_reads_no_single_key() -> None:
     for request in LISTINGS:
         cluster.sent.clear()
         assert len(cluster.page(1, request).keys) == 10
-        assert not {type(message).__name__ for message in cluster.sent} & {"Read", "RegisterAsk", "ForwardGet"}
+        assert not {type(message).__name__ for message in cluster.sent} & {"Read", "Prepare", "ForwardGet"}
 
 
 @pytest.mark.parametrize("listing", LISTINGS)

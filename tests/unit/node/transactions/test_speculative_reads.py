@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from quorate.compat.per_key.messages import RegisterAccept, RegisterAsk
 from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.consensus.registers import decode_register
+from quorate.node.groups.messages import Accept, Prepare
 from quorate.node.requests import PutRequest
 from quorate.node.transactions import intents
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
@@ -31,7 +31,7 @@ def test_a_repeated_transaction_on_two_keys_takes_three_writes() -> None:
     assert client.multi(TRANSFER) == [-6, 6]
     cluster.world.run(100)
     sent = Counter(type(message) for _, _, message in cluster.sent)
-    assert (sent[Read], sent[RegisterAsk], sent[RegisterAccept]) == (0, 0, 3 * 2)
+    assert (sent[Read], sent[Prepare], sent[Accept]) == (0, 0, 3 * 2)
     cluster.world.run(FORGET_AFTER_MS + 1_000)
     assert not cluster.pending()
 
@@ -45,7 +45,7 @@ def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keep
     for _ in range(5):
         client.multi(TRANSFER)
         cluster.world.run(100)
-    synced = Counter(message.synced for *_, message in cluster.sent if isinstance(message, RegisterAccept))
+    synced = Counter(message.synced for *_, message in cluster.sent if isinstance(message, Accept))
     assert synced == {True: 5 * 2 * 2, False: 5 * 2}
     assert [len(pending.commit_records) for pending in cluster.pending()] == [1, 1, 1]
 
@@ -58,7 +58,7 @@ def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
     cluster.sent.clear()
     client.multi([*TRANSFER, (command, "b:jobs")])
     cluster.world.run(100)
-    records = [decode_register(message.body) for *_, message in cluster.sent if isinstance(message, RegisterAccept)]
+    records = [decode_register(message.body) for *_, message in cluster.sent if isinstance(message, Accept)]
     committed = [record for record in records if record.pending is not None and record.pending.commit_records]
     results = [one for record in committed for sender in record.senders for one in sender.results if one.attempt]
     assert committed and bool(results) == (command == "LPOP")
