@@ -24,7 +24,7 @@ from scaling_figures import Simulated, keys_for_noise, noise_of_keys, noise_of_r
 from tests.unit.small_cluster import SmallCluster
 
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.net.messages import PeerMessage
 from quorate.node.batches.messages import ReadBatch, WriteBatch
 from quorate.node.requests import PutRequest

@@ -12,7 +12,7 @@ from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.options import NodeOptions
 from quorate.dynamo.gossip.silence import SILENT_MS
 from quorate.dynamo.quorum.messages import HintedWrite, Write, WriteReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage, Status

@@ -9,9 +9,9 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.limits import EXCHANGE_BYTES_MAX, EXCHANGE_RECORD_BYTES_MAX, MIB, RECORD_BYTES_MAX
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.repair import exchange as exchange_module
 from quorate.dynamo.repair import exchange_responder
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
 from quorate.net.messages import PeerMessage

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetRequest, GetResult
-from quorate.dynamo.repair.bootstrap import OWING_INTERVAL_MS
+from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.store.bootstrap import OWING_INTERVAL_MS
 from quorate.net.messages import PeerMessage
 from quorate.node.reports.readiness import PATIENCE_MS
 from tests.unit.cluster_client import call

@@ -24,7 +24,7 @@ from quorate.api.resp.server import RespServer
 from quorate.base.errors import PeerError
 from quorate.base.members import Member
 from quorate.dynamo.quorum.messages import ForwardGet
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.net.codec import encode_messages
 from quorate.net.handshake import CANDIDATE, Credentials, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.node.membership.messages import Candidacy

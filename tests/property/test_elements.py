@@ -14,7 +14,7 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import ELEMENTS_BYTES_MAX
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     VALUE,

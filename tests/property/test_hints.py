@@ -7,15 +7,15 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from quorate.base.errors import Overloaded
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
-from quorate.dynamo.hints.store import HintStore
+from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
+from quorate.dynamo.store.hints import HintStore
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.values import Values
 from quorate.node.versions.algebra import sync
 from quorate.storage.commit_queue import CommitQueue
 from quorate_testing.sim.record_invariants import check
 from tests.sampling import examples
-from tests.unit.dynamo.hints.node_ports import node_ports
+from tests.unit.dynamo.store.node_ports import node_ports
 from tests.unit.small_cluster import DictEngine, Ports, World
 
 write_replicas = st.integers(1, 3)

@@ -14,12 +14,12 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.steps import finished
-from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
+from quorate.dynamo.store.new_versions import Coordinated
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import covers, descends
+from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import Change
 from quorate.node.crdt.merge import unseen_elements

@@ -15,9 +15,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.keyspace import key_hash, storage_key
+from quorate.dynamo.store.records import RecordStore
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, Dot, Record, decode_record
-from quorate.dynamo.versions.records import RecordStore
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.requests import PutRequest
 from quorate.node.versions.contexts import context_of

@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.listing import listing, scanner
 from quorate.node.store import KeysPage, KeysRequest
 from tests.property.record_states import DEAD, LIVE, STATES

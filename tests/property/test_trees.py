@@ -17,10 +17,10 @@ from msgspec.structs import replace
 from quorate.base.errors import DamagedRecord
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.repair import trees as trees_module
-from quorate.dynamo.repair.merkle import Forest, HashTree, children, leaf_of, widths
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from quorate.dynamo.ring.transition import Side
+from quorate.dynamo.store import trees as trees_module
+from quorate.dynamo.store.merkle import Forest, HashTree, children, leaf_of, widths
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, encode_record
 from quorate.node.membership.metadata import ClusterMetadata, to_value
 from quorate.node.membership.plans.stages import begin

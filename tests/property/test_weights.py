@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX, CONTEXT_ENTRIES_MAX, KEY_BYTES_MAX
 from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, Write
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.net.codec import encode_messages

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.node.requests import PutRequest
 from quorate.node.store import Admin
 from quorate_testing.sim.run import SimOptions, Simulation

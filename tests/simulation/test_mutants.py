@@ -16,7 +16,7 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_tally import PutTally
-from quorate.dynamo.versions.records import RecordStore
+from quorate.dynamo.store.records import RecordStore
 from quorate_testing.sim.faults.kinds import ALL_KINDS
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_ranges, median_seeds, seen_by

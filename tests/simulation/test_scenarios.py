@@ -8,7 +8,7 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.membership.metadata import of_value

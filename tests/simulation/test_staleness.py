@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.node.requests import PutRequest
 from quorate.node.store import Admin
 from tests.simulation.story import BUCKET, Story

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint
+from quorate.dynamo.store.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.versions.record import Record, Sibling, VersionVector, encode_record
 from quorate.storage.envelope import digest_of, pack
 from quorate_testing.sim.checkers import (

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Engine, Space
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.node import Node
 from quorate.node.requests import PutRequest
 from quorate.storage.commit_queue import CommitQueue

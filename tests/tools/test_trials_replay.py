@@ -9,7 +9,7 @@ import pytest
 
 from quorate.adapters.storage.memory import MemoryEngine
 from quorate.base.ports import Cancellable, Engine, Space
-from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint
+from quorate.dynamo.store.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.storage.envelope import digest_of, pack

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import PutResult
-from quorate.dynamo.repair.bootstrap import BOOTSTRAP_KEY
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.store.bootstrap import BOOTSTRAP_KEY
 from tests.unit.small_cluster import SmallCluster
 
 KEYS = [b"k%d" % index for index in range(20)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.waits import run
 from tests.unit.small_cluster import SmallCluster
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage
 from quorate.node.crdt.changes import ADD, Change

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import SORTED_SET, score_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.node.crdt.changes import ADD, ASSIGN, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, HASH, SET, values

@@ -17,7 +17,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import ALL_BUCKETS, canonical_name
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.base.members import Member
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record

@@ -12,7 +12,7 @@ import uvloop
 from multidict import CIMultiDictProxy
 from yarl import URL
 
-from quorate.api.http.server import HttpServer
+from quorate.api.http_server import HttpServer
 from tests.unit.fake_store import FakeClock, FakeScheduler, FakeStore
 
 EVENT_TIMEOUT_S = 20.0

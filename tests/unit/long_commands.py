@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.pages.page_set import PageSet
 from quorate.node.requests import PutRequest
 from tests.unit.cluster_client import ClusterClient

@@ -12,7 +12,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.members import Member
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage, StagedRing
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply, StandingReply

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import Context
 from quorate.net.messages import PeerMessage

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.net.messages import PeerMessage

@@ -16,7 +16,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, GROUPS_LEVEL
 from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_for
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.view import BucketView

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Engine, Space
-from quorate.dynamo.repair.merkle import HashTree
+from quorate.dynamo.store.merkle import HashTree
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
 

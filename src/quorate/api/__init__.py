@@ -1,5 +1,8 @@
 """The front ends: `resp/` (Redis), `http/` and `dynamodb/`.
 
 Each parses requests, calls `quorate.data`, and encodes replies. None decides what a command writes, so a command means
-the same in every protocol. The modules here are shared by all three. Start with `logins`.
+the same in every protocol. Start with `logins`.
+
+From the bottom up, each importing only earlier ones: the shared modules, `resp/`, `http/`, `dynamodb/`, and
+`http_server`, which serves the last two on one port.
 """

@@ -9,4 +9,7 @@ Invariants: every read and write passes through the session, which checks the us
 same alone, in a transaction and in a script. A long operation yields to other requests.
 
 Read `session.py` first. `types/` has the operations, and `transactions/` runs several of them atomically.
+
+From the bottom up, each importing only earlier ones: `workspaces/`, `database`, `session`, `transactions/`,
+`paged_reads`, `types/`, `typed/`, `indexes`, `tables/`.
 """

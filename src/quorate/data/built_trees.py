@@ -19,7 +19,7 @@ from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
-from quorate.dynamo.quorum.requests import Collection, GetResult
+from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import VersionVector
 from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import SORTED_SET

@@ -16,7 +16,7 @@ from quorate.data.session import Session
 from quorate.data.slices import stepped
 from quorate.data.transactions.runner import atomically
 from quorate.data.typed.typed_values import as_typed_put, is_typed
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED

@@ -9,9 +9,9 @@ from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.errors import CallerError
 from quorate.base.ports import Clock, Scheduler
+from quorate.data.key_locks import KeyLocks
 from quorate.data.keys import Key
 from quorate.data.long_steps import LongSteps
-from quorate.data.transactions.locks import KeyLocks
 from quorate.data.waiting import Lines
 from quorate.node.store import KeyStore
 

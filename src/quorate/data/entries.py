@@ -18,7 +18,7 @@ from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.ttls import string_put
 from quorate.data.types import elements, generic, sorted_sets
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context
 from quorate.dynamo.versions.record_types import VersionVector
 from quorate.node.crdt.changes import (

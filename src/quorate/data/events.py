@@ -11,7 +11,7 @@ from typing import Final
 
 from quorate.base.keyspace import bucket_name
 from quorate.data.keys import Key
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.crdt import changes as actions
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
 from quorate.node.notifications.protocol import Event, Notifications

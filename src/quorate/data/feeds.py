@@ -17,7 +17,7 @@ from quorate.data.fan_out import for_each
 from quorate.data.indexes import FIRST_READS, read_listed, value_to_send
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.indexes import feed_protocol
 from quorate.node.indexes.declarations import feed_in
 from quorate.node.indexes.feed_protocol import (

@@ -23,7 +23,8 @@ from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.data.typed import typed_reads
+from quorate.dynamo.requests import GetResult
 from quorate.node.indexes.declarations import Index, named
 from quorate.node.indexes.queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
 from quorate.node.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
@@ -88,7 +89,7 @@ async def value_to_send(session: Session, key: Key, result: GetResult) -> GetRes
     An error would end a query or a change feed at that key.
     """
     try:
-        return await paged_reads.as_typed_value(session, key, result)
+        return await typed_reads.as_typed_value(session, key, result)
     except CallerError:
         return GetResult(result.context, [])
 

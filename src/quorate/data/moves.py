@@ -24,7 +24,7 @@ from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.keys import Key, require_lasting_kind, require_writable
 from quorate.data.session import Failed, Operation, Session, checked
 from quorate.data.transactions.runner import atomically_if_possible
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import LOCK_SOURCE, LOCK_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.node.crdt.elements import COUNTER

@@ -16,16 +16,13 @@ from quorate.base import steps
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
-from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session, checked
-from quorate.data.typed.typed_values import as_sibling
-from quorate.dynamo.quorum.requests import Collection, GetResult, PutResult
+from quorate.dynamo.requests import Collection, GetResult
 from quorate.node.pages.layout import paged_in, roots_of
 from quorate.node.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers
 from quorate.node.pages.missing import PagesMissing
-from quorate.node.requests import PutRequest
-from quorate.node.store import KeysPage, KeyStore
+from quorate.node.store import KeyStore
 from quorate.storage.element_types import Element, Elements
 
 T = TypeVar("T")
@@ -167,36 +164,3 @@ async def as_one_value(session: Session, key: Key, found: GetResult) -> GetResul
         if paged.count > ELEMENTS_MAX or paged.size_bytes > ONE_VALUE_BYTES_MAX:
             raise TooLargeForOneValue(TOO_LARGE_FOR_ONE_VALUE)
     return await whole(session, key, found)
-
-
-async def as_typed_value(session: Session, key: Key, found: GetResult) -> GetResult:
-    """Return `found` with a paged collection converted to a single JSON sibling."""
-    if not size_in_pages(found):
-        return found
-    await session.pause()  # Yield, because one command may convert many keys.
-    found = await as_one_value(session, key, found)
-    if found.collection is None:
-        return found
-    return GetResult(found.context, [await slices.stepped(session, as_sibling(found.collection))])
-
-
-async def get_whole(session: Session, key: Key) -> GetResult:
-    return await as_typed_value(session, key, await session.get(key))
-
-
-async def put(session: Session, request: PutRequest) -> PutResult:
-    """Send a put. If its condition fails, the result includes the key's whole current value."""
-    return await with_whole_before(session, (request.bucket, request.key), await session.put(request))
-
-
-async def with_whole_before(session: Session, key: Key, result: PutResult) -> PutResult:
-    if result.done or result.before is None:
-        return result
-    return replace(result, before=await as_typed_value(session, key, result.before))
-
-
-async def with_whole_values(session: Session, bucket: bytes, page: KeysPage) -> KeysPage:
-    if sum(map(size_in_pages, page.results)) > COLLECTION_READ_BYTES_MAX:
-        raise CallerError(f"these keys hold more than {COLLECTION_READ_BYTES_MAX} bytes; ask for fewer, or no values")
-    pairs = zip(page.keys, page.results, strict=False)
-    return replace(page, results=[await as_typed_value(session, (bucket, key), found) for key, found in pairs])

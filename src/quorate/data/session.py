@@ -34,8 +34,8 @@ from quorate.data.failures import HAS_REGISTERS
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key, require_field_ttls, require_level_10, require_streams
 from quorate.data.rights import Need, require
-from quorate.data.transactions.workspace import Workspace
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.data.workspaces.workspace import Workspace
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends

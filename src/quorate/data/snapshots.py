@@ -11,9 +11,9 @@ from quorate.base.limits import RANGE_BYTES_MAX
 from quorate.data import paged_reads
 from quorate.data.keys import Key
 from quorate.data.session import Session, checked
-from quorate.data.typed import typed_parts
+from quorate.data.typed import typed_parts, typed_reads
 from quorate.data.typed.typed_values import siblings_of
-from quorate.dynamo.quorum.requests import GetRequest, GetResult
+from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import Elements, Sibling
 from quorate.node.pages.members import Members
 from quorate.node.pages.missing import PagesMissing
@@ -56,7 +56,7 @@ async def _values(session: Session, snapshot: Snapshot, bucket: bytes, entry: En
     found = entry.found
     if paged_reads.size_in_pages(found):
         try:
-            found = await paged_reads.as_typed_value(_reading(session, snapshot, entry), (bucket, entry.key), found)
+            found = await typed_reads.as_typed_value(_reading(session, snapshot, entry), (bucket, entry.key), found)
         except paged_reads.TooLargeForOneValue:
             return []
     return siblings_of(found)

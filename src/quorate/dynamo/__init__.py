@@ -2,16 +2,23 @@
 
 | section of the paper | folder or module |
 |---|---|
-| §4.1 system interface: get and put | `dynamo.node` |
+| §4.1 system interface: get and put | `dynamo.node`, `requests` |
 | §4.2 partitioning, §4.3 replication | `ring` |
 | §4.4 data versioning | `versions` |
 | §4.5 execution of get and put, §4.6 sloppy quorums | `quorum` |
-| §4.6 hinted handoff | `hints` |
-| §4.7 replica synchronisation with Merkle trees, §4.9 bootstrap | `repair` |
+| §4.6 hinted handoff | `store.hints`, `handoff` |
+| §4.7 replica synchronisation with Merkle trees, §4.9 bootstrap | `store.merkle`, `store.bootstrap`, `repair` |
 | §4.8 membership and failure detection | `gossip`, which spreads ring changes; `node.membership` decides them |
 | §4.8.2 seed nodes | `server.cluster`, outside this package: the addresses in `--peers` and `--join` act as seeds |
+| §5 local persistence | `store` |
+| §6.5 admission control | `load` |
+
+From the bottom up, each importing only earlier ones: `write_flags`, `ring`, `versions`, `requests`, `gossip`, `load`,
+`health`, `store`, `parts`, `quorum`, `handoff`, `repair`, `node`.
 
 This package imports only `base`, `storage` and `net`. The separate package `quorate.node` subclasses it to add what the
 paper lacks, such as collections and regions. Stored formats, messages and placements here carry a few fields for those
 features.
+
+Pure modules: `requests`, `write_flags`.
 """

@@ -16,24 +16,24 @@ from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.dynamo.gossip import gossip
 from quorate.dynamo.gossip import messages as gossip_messages
 from quorate.dynamo.gossip.gossiper import GossipRounds
-from quorate.dynamo.gossip.health import Health
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.hints.handoff import Handoff
+from quorate.dynamo.handoff import Handoff
+from quorate.dynamo.health import Health
+from quorate.dynamo.load import Load
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum import messages as quorum_messages
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.jobs import Get, Put
-from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardPlainPut, ForwardReply
 from quorate.dynamo.quorum.replica import Replica
-from quorate.dynamo.quorum.requests import GetReply, GetRequest, GetResult, PlainPutRequest, PutReply, PutResult
 from quorate.dynamo.repair import messages as repair_messages
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
-from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.requests import GetReply, GetRequest, GetResult, PlainPutRequest, PutReply, PutResult
 from quorate.dynamo.ring.local_ring import LocalRing
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
+from quorate.dynamo.store.bootstrap import Bootstrap
+from quorate.dynamo.store.storage import Storage
 from quorate.net.codec import Codec
 
 CODEC = Codec(gossip, gossip_messages, quorum_messages, repair_messages)

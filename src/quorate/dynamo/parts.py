@@ -7,11 +7,11 @@ from typing import Final
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.load import Load
 from quorate.dynamo.ring.local_ring import LocalRing
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
+from quorate.dynamo.store.bootstrap import Bootstrap
+from quorate.dynamo.store.storage import Storage
 
 
 class Parts:

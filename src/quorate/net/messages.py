@@ -18,6 +18,8 @@ from quorate.net.checks import Checks
 
 LIGHT_BYTES: Final = 5 * KIB
 """Upper bound on the encoded size of a message's fixed part: its numbers, one key and the list header."""
+ABSENT_DIGEST: Final = 0
+"""The digest of a key that has no record."""
 NO_PREVIOUS: Final = -1
 """The `previous_digest` of a write that does not say which record it replaces. 0 would mean "no record"."""
 

@@ -8,14 +8,14 @@ from typing import Any
 from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.load import Load
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import partition_of
-from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.quorum.requests import GetRequest, PutReply
-from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.requests import GetRequest, PutReply
 from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import long_write_ms
 from quorate.node.crdt.key_queues import KeyQueues

@@ -20,15 +20,15 @@ from quorate.base.measures import Measures
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
-from quorate.dynamo.gossip.health import Health
+from quorate.dynamo.health import Health
+from quorate.dynamo.load import Load
 from quorate.dynamo.quorum.forward import ForwardTarget
-from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
-from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply
-from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.repair.trees import Trees
+from quorate.dynamo.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import StagedRing
+from quorate.dynamo.store.bootstrap import Bootstrap
+from quorate.dynamo.store.trees import Trees
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.dispatch import Handler
 from quorate.net.messages import PeerMessage

@@ -16,7 +16,7 @@ from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.records import Previous
+from quorate.dynamo.store.records import Previous
 from quorate.net.waits import run
 from quorate.node.buckets.live_buckets import RETIRED, LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites

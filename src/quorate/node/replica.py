@@ -13,23 +13,17 @@ from typing import Any, Final
 
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.limits import ELEMENTS_BYTES_MAX
-from quorate.dynamo.quorum.messages import (
+from quorate.dynamo.quorum.messages import Conflict, ForwardReply, HintedWrite, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.store.records import CommitCallback
+from quorate.dynamo.versions.record import Record, encode_record
+from quorate.dynamo.write_flags import (
     FLAG_CHANGES_ELEMENTS,
     FLAG_FSYNC,
     FLAG_LAST_WRITE_WINS,
     FLAG_REGISTER,
     FLAG_REPLACES_ALL,
-    Conflict,
-    ForwardReply,
-    HintedWrite,
-    Read,
-    ReadReply,
-    Write,
-    WriteReply,
 )
-from quorate.dynamo.quorum.replica import Replica
-from quorate.dynamo.versions.record import Record, encode_record
-from quorate.dynamo.versions.records import CommitCallback
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
 from quorate.node.context import NodeContext

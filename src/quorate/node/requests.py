@@ -14,7 +14,7 @@ from quorate.base.errors import PeerError
 from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
 from quorate.base.ranges import Count, Number
 from quorate.dynamo.quorum.messages import ForwardPlainPut
-from quorate.dynamo.quorum.requests import PlainPutRequest
+from quorate.dynamo.requests import PlainPutRequest
 from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES

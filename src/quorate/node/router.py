@@ -25,13 +25,13 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.load import Load
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
-from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply
-from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.consensus.path import change_register_expiry

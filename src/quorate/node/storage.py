@@ -1,4 +1,4 @@
-"""The local storage of a full node: the paper's stores (`dynamo.versions.storage`), and those of all other features."""
+"""The local storage of a full node: the paper's stores (`dynamo.store.storage`), and those of all other features."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.ring.view import BucketView
-from quorate.dynamo.versions.new_versions import NewVersions
+from quorate.dynamo.store.hints import HintStore
+from quorate.dynamo.store.new_versions import NewVersions
+from quorate.dynamo.store.records import CommitCallback
+from quorate.dynamo.store.storage import Storage
 from quorate.dynamo.versions.record import Record
-from quorate.dynamo.versions.records import CommitCallback
-from quorate.dynamo.versions.storage import Storage
 from quorate.dynamo.versions.values import Values
 from quorate.node.buckets.lone_spans import LoneSpans
 from quorate.node.consensus.register_store import RegisterStore

@@ -18,7 +18,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import Bucket, Count, Key, Small, WaitMs
-from quorate.dynamo.quorum.requests import Collection, GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import Collection, GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import Sibling

@@ -37,8 +37,8 @@ from quorate.base.limits import (
 )
 from quorate.base.saved_text import saved_text
 from quorate.dynamo.ring.buckets import Conflicts
+from quorate.server.addresses import is_loopback, is_wildcard, parse_address
 from quorate.server.directory.json_files import reason
-from quorate.server.settings.addresses import is_loopback, is_wildcard, parse_address
 
 EngineName = Literal["rocksdb", "memory"]
 

@@ -35,6 +35,7 @@ from quorate.base.options import NodeOptions
 from quorate.compat.startup.upgrading import check_newcomer, check_upgrade, needs_upgrade
 from quorate.net.address import join_address, split_address
 from quorate.node.membership.workers import worker_name
+from quorate.server.addresses import is_loopback
 from quorate.server.cluster.identity import NAME_DEFAULT, addresses_of_new, given_cluster, identify, refuse_retired
 from quorate.server.cluster.joining import prepare
 from quorate.server.configuration import NodeConfiguration, cache_bytes
@@ -43,7 +44,6 @@ from quorate.server.directory.json_files import reason
 from quorate.server.network.certificates import ClientTls, peer_tls
 from quorate.server.network.client_ports import check_free
 from quorate.server.process import FILES_WANTED
-from quorate.server.settings.addresses import is_loopback
 from quorate.server.settings.own_addresses import settle_addresses
 
 State = Literal["ok", "warning", "problem"]

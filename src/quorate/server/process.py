@@ -39,7 +39,7 @@ from quorate.adapters.metrics import Facts, Metrics
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
 from quorate.adapters.storage.failures import damaged_store
 from quorate.adapters.transport.tcp import TcpTransport
-from quorate.api.http.server import HttpServer
+from quorate.api.http_server import HttpServer
 from quorate.api.resp import first_release
 from quorate.api.resp.server import RespServer
 from quorate.base.errors import DamagedBlock, DamagedStore, QuorateError, StartupError, StorageError

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import inspect
 
 from quorate.base.errors import PeerError
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
 from quorate.node.requests import PutRequest

@@ -8,7 +8,7 @@ from typing import Final
 import uvloop
 
 from quorate.api.http.routes import ROUTES
-from quorate.api.http.server import HttpServer
+from quorate.api.http_server import HttpServer
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.fuzz.resp_port import NODES
 from quorate_testing.fuzz.sockets import Socket

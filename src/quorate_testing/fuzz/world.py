@@ -12,7 +12,7 @@ from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketTable, copies_for
 from quorate.dynamo.ring.transition import staged
 from quorate.node.membership.create import create_ring

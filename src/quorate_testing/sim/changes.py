@@ -23,8 +23,8 @@ import msgspec
 from quorate.base.failure import Failure
 from quorate.base.members import Member
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import split_hint_key
 from quorate.dynamo.ring.transition import StagedRing, Transition
+from quorate.dynamo.store.hint import split_hint_key
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.metadata import voters
 from quorate.node.node import Node

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest

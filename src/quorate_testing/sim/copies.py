@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Mapping, Sequence
 
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import hint_key
+from quorate.dynamo.store.hint import hint_key
 from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate_testing.sim.disk import Disk

@@ -17,7 +17,7 @@ import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Record
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, HASH, SET, elements_of_type, values

@@ -14,7 +14,7 @@ import msgspec
 
 from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import Hint, split_hint_key, unpack_hint
+from quorate.dynamo.store.hint import Hint, split_hint_key, unpack_hint
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector, decode_record
 from quorate.dynamo.versions.version_vectors import join

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import DamagedRecord
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.node import Node
 from quorate.node.pages.layout import roots_in
 from quorate.node.pages.members import PagedMembers

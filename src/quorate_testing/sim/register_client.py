@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt import changes
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_of_storage_key
-from quorate.dynamo.quorum.requests import GetRequest, GetResult
+from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import VersionVector
 from quorate.node.membership.regions import regions_of

@@ -17,8 +17,8 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import split_hint_key
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
+from quorate.dynamo.store.hint import split_hint_key
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
 from quorate.node.requests import PutRequest

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
-from quorate.dynamo.repair.merkle import HashTree
+from quorate.dynamo.store.merkle import HashTree
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
 from quorate_testing.sim.disk import Disk

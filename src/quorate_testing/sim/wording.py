@@ -15,7 +15,7 @@ import msgspec
 from quorate.base.errors import QuorateError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Context, Sibling, VersionVector
 from quorate.net.messages import PeerMessage, Status

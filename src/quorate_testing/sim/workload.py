@@ -17,7 +17,7 @@ import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import join

@@ -17,7 +17,7 @@ from quorate.base.keyspace import slot_of_name
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Sibling
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.node.requests import PutRequest

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.base.ports import Engine, Space
-from quorate.dynamo.hints.hint import hint_key
+from quorate.dynamo.store.hint import hint_key
 from quorate.dynamo.versions.record import Dot, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate_testing.sim.history import Ack, Violation, WriteEntry, covers

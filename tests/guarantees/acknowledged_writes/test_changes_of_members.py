@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record import decode_record

@@ -7,7 +7,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.members import Member
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.claim import claim
 from quorate.dynamo.ring.preference import PreferenceLists

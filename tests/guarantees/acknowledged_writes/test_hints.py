@@ -7,8 +7,8 @@ import pytest
 
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.hints.handoff import DETOUR_INTERVAL_MS
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.handoff import DETOUR_INTERVAL_MS
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import staged
 from quorate.node.membership.create import create_ring

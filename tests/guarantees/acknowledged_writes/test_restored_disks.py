@@ -14,7 +14,7 @@ import pytest
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space, Witness
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.actor import EpochCounter, member_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, encode_record
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.limits import EXPIRED_STRINGS_MAX, SIBLINGS_MAX
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Record
 from quorate_testing.sim.record_invariants import check
 from tests.guarantees.support.clusters import record_at

@@ -10,7 +10,7 @@ import pytest
 from quorate.base.errors import StartupError
 from quorate.base.limits import SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.epochs import EPOCH_KEY
 from quorate.net.waits import run
 from quorate.node.membership.current_ring import LEDGER_KEY

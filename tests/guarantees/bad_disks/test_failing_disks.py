@@ -20,7 +20,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
 from quorate.node.batches.messages import WriteBatch
 from quorate.node.membership.current_ring import LEDGER_KEY

@@ -26,11 +26,11 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.limits import KIB, MIB
 from quorate.base.ports import Space
 from quorate.cli.import_export.rows import CsvRows, JsonRows, Rejected, Row, Rows
-from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, unpack_hint
 from quorate.dynamo.quorum.messages import HintedWrite, Read, Write
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
+from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, unpack_hint
 from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.net.address import split_address
@@ -44,9 +44,9 @@ from quorate.node.membership.paxos.protocol import RingValue, value_fault
 from quorate.node.messages import CODEC
 from quorate.node.peers.incarnations import Greeting, encode_greeting
 from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.server.addresses import parse_address
 from quorate.server.cluster.cluster_file import found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.settings.addresses import parse_address
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import digest_of, pack, unpack
 from tests.conftest import MakeCluster

@@ -14,7 +14,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import PAGES_KEPT_MS, PAGES_STAGED_MS
 from quorate.cli.recovery.restore_checks import Sources
 from quorate.cli.recovery.write_hold import buckets_to_hold
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
 from quorate.net.messages import PeerMessage

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.base.limits import CLOCK_SKEW_MAX_MS
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Dot, Record, Sibling, decode_record
 from quorate.node.expiry.strings import change_expiry
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest

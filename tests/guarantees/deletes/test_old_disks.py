@@ -10,7 +10,7 @@ from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Read, ReadReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.net.handshake import NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.net.messages import PeerMessage

@@ -16,10 +16,10 @@ from quorate.base.limits import (
 )
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS
+from quorate.dynamo.handoff import HINT_TIMEOUT_MS
 from quorate.dynamo.quorum.messages import Write, WriteReply
-from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.repair.messages import LeafKeysReply
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.requests import PutRequest

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.base.ports import Witness
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.membership.current_ring import HESITATION_MS, NOT_TOLD, WIPED
 from quorate.node.membership.paxos.voter_recovery import PATIENCE_MS
 from quorate.node.peers.known_incarnations import SETTLED_MS

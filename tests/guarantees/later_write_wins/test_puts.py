@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor, member_of
 from quorate.dynamo.versions.record import (

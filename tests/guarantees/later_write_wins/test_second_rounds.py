@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Record, Sibling
 from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import value_elements

@@ -11,7 +11,7 @@ import pytest
 from quorate.data.session import Session
 from quorate.data.types import counters
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.node.expiry.strings import with_own_expiry

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record import EMPTY_CONTEXT

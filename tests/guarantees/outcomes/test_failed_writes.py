@@ -10,7 +10,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.data.session import Session as DataSession
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.node.consensus.path import change_register_expiry
 from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.store import ExpiryRequest

@@ -11,7 +11,7 @@ from quorate.api.resp.server import RespServer
 from quorate.base.limits import CLIENT_SWEEP_INTERVAL_MS, TAKE_IN_DOUBT_MS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.node.leases.messages import TakePrepare
 from quorate.node.requests import ForwardPut
 from tests.unit.api.resp.outages import KEY, Outage

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.data.typed.typed_values import MEDIA_TYPES
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.crdt.elements import HASH
 from quorate.node.requests import PutRequest
 from quorate.node.retries.operations import FORGOTTEN

@@ -14,7 +14,7 @@ from quorate.cli.connections.link import Link
 from quorate.client.wire.commands import cluster_command, delete_command, operation_id, put_command
 from quorate.client.wire.protocol import Command
 from quorate.dynamo.quorum.messages import Conflict, Write
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, decode_record
 from quorate.net.messages import PeerMessage
 from quorate.node.requests import PutRequest

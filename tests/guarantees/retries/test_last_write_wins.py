@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Sibling, decode_record
 from quorate.node.requests import PutRequest
 from quorate.node.tombstones.rules import collected

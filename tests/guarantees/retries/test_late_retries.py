@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import prefix_end
 from quorate.base.limits import ENDED_MAX
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.retries import late_attempts
 from quorate.node.retries.deduplication_store import ENTRY_ROWS, IN_DOUBT

@@ -16,15 +16,15 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.cli.common import retry
 from quorate.cli.common.retry import Patience
-from quorate.cli.connections.bulk_client import BucketSource
 from quorate.cli.import_export import importer
+from quorate.cli.import_export.bulk_client import BucketSource
 from quorate.cli.import_export.export_format import Value, read_line, write_line
 from quorate.cli.import_export.exporter import Exporter, lines_in_parts
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import JsonRows
 from quorate.data.typed.typed_values import MEDIA_TYPES
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.node.crdt.elements import HASH, SET

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.plans.obstacles import CONNECTING_MS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.api.resp.server import RespServer
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.cluster_client import server_of

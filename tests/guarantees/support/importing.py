@@ -12,9 +12,9 @@ from typing import Any, cast
 import pytest
 
 from quorate.cli.common.retry import Patience
-from quorate.cli.connections.bulk_client import BucketSink, BucketSource, ClusterAccess
 from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export import importer
+from quorate.cli.import_export.bulk_client import BucketSink, BucketSource, ClusterAccess
 from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.exporter import Exporter
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint

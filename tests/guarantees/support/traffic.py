@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.net.messages import PeerMessage
 from quorate.node.requests import PutRequest

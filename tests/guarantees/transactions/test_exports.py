@@ -14,8 +14,7 @@ from click.testing import CliRunner, Result
 
 from quorate.base.limits import BACKUP_PAUSE_LEASE_MS
 from quorate.base.read_only import Cause
-from quorate.cli.connections import bulk_client
-from quorate.cli.import_export import exporter
+from quorate.cli.import_export import bulk_client, exporter
 from quorate.cli.import_export.commands import export_command
 from quorate.client.wire.protocol import Command
 from quorate.node.groups.messages import Accept

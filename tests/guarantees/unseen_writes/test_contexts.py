@@ -13,7 +13,7 @@ from quorate.base.keyspace import storage_key
 from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX, SIBLINGS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.quorum.messages import Conflict, ForwardReply, Write
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context, Record, Sibling, decode_record, encode_record

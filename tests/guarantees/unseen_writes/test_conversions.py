@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from quorate.base.limits import CLOCK_SKEW_MAX_MS
-from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.requests import PutRequest

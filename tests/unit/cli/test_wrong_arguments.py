@@ -9,8 +9,8 @@ import click
 import pytest
 
 from quorate.cli.common.options import LocalPath
-from quorate.cli.common.s3 import PathOrS3
 from quorate.cli.import_export.exporter import written
+from quorate.cli.import_export.s3 import PathOrS3
 from quorate.cli.main import COMMANDS, cli, run
 
 

@@ -13,7 +13,7 @@ from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.keyspace import slot_of_name, storage_key
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import hint_key
+from quorate.dynamo.store.hint import hint_key
 from quorate.server.directory.json_files import write_document
 from quorate.storage.documents import sealed
 from quorate.storage.envelope import digest_of, pack

@@ -10,7 +10,7 @@ from quorate.base.errors import PeerError
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.ports import Space
 from quorate.compat.rings import first_ring, migrated_ring, misread_buckets
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.transition import Stage, side_of, staged
 from quorate.node.membership.create import create_ring

@@ -30,9 +30,9 @@ from quorate.compat.format_1 import store as old_store
 from quorate.compat.startup import upgrading
 from quorate.compat.startup.upgrading import levels_at
 from quorate.dynamo.gossip.gossiper import GENERATION_KEY
-from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import side_of, staged
+from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.membership.create import create_ring
 from quorate.node.membership.joint import JointPlacements

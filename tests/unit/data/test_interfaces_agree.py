@@ -22,7 +22,7 @@ import uvloop
 from msgspec.structs import replace
 
 from quorate import aio
-from quorate.api.http.server import HttpServer
+from quorate.api.http_server import HttpServer
 from quorate.base.errors import CallerError
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit import small_cluster

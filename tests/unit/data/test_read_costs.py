@@ -17,7 +17,7 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.api.http.routes import ROUTES
-from quorate.api.http.server import HttpServer
+from quorate.api.http_server import HttpServer
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.base.options import NodeOptions
 from quorate.data.tables import limits

@@ -16,7 +16,7 @@ from quorate.base.hyperloglog import REGISTERS, registers_of
 from quorate.base.steps import finished
 from quorate.client.asynchronous_collections import _loaded, _stored
 from quorate.data.typed.typed_values import MEDIA_TYPES, as_typed_put, siblings_of
-from quorate.dynamo.quorum.requests import Collection, GetResult
+from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import ASSIGN, CLEAR, Change
 from quorate.node.crdt.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, score_of

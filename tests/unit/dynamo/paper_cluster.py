@@ -11,7 +11,7 @@ from quorate.base.members import Member
 from quorate.base.options import NodeOptions
 from quorate.dynamo.node import CODEC, DynamoNode
 from quorate.dynamo.quorum.jobs import partition_of
-from quorate.dynamo.quorum.requests import GetRequest, PlainPutRequest, PutResult
+from quorate.dynamo.requests import GetRequest, PlainPutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.claim import claim
 from quorate.dynamo.ring.ring import Ring

@@ -11,7 +11,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, decode_record
 from quorate.node.store import Admin, ExpiryRequest, KeysPage, KeysRequest
 from quorate.server.process import NodeProcess

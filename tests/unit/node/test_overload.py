@@ -7,7 +7,7 @@ import pytest
 from quorate.base.admission.concurrency import LIMIT_MIN
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 

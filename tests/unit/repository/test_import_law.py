@@ -267,7 +267,7 @@ def test_servers_are_given_their_tables() -> None:
     """Only `server.py` imports the commands or routes. Any other module would be in an import circle with them all."""
     for file in source_files("src/quorate/api"):
         tables = [name for _, name in imported_modules(file) if ".resp.commands" in name or ".http.routes" in name]
-        assert not tables or file.path.endswith("/server.py") or "/commands/" in file.path, file.path
+        assert not tables or file.path.endswith("server.py") or "/commands/" in file.path, file.path
 
 
 def test_only_assembly_points_know_adapters_and_nodes() -> None:

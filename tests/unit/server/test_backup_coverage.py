@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable
 from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
 from quorate.server.backups.service import _Written

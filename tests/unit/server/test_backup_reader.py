@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from quorate.base.keyspace import storage_key
 from quorate.base.ports import Space
 from quorate.cli.recovery.backup import verify_command
-from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.store.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
 from quorate.node.pages.layout import unpaged
 from quorate.node.transactions.traces import ANY, Traces

@@ -10,6 +10,7 @@ import pytest
 from quorate.base.errors import CallerError, StartupError
 from quorate.cli.nodes.local_cluster import up_command
 from quorate.cli.nodes.start import start_command
+from quorate.server.addresses import is_loopback, parse_address
 from quorate.server.configuration import (
     NodeConfiguration,
     check_advertised,
@@ -17,7 +18,6 @@ from quorate.server.configuration import (
     decode_secret,
     load_configuration,
 )
-from quorate.server.settings.addresses import is_loopback, parse_address
 
 
 def write(path: Path, text: str) -> Path:

@@ -23,7 +23,7 @@ from quorate.data.tables.storage import ITEMS, decoded, encode, json_bytes, load
 from quorate.data.tables.table import check_size
 from quorate.data.tables.values import Item, checked_item, item_size
 from quorate.data.tables.writes import CHECK, DELETE_ITEM, PUT, UPDATE, Write, Written
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 
 _REPORTS: Final = frozenset(("ReturnValues", *CAPACITY, *METRICS))
 

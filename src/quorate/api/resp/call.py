@@ -21,7 +21,7 @@ from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.data import events, slices
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.requests import PutRequest
 
 

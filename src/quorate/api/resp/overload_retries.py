@@ -16,7 +16,7 @@ from quorate.api.resp.listener import RespListener
 from quorate.api.resp.pipeline import Pipeline
 from quorate.base.failure import Failure
 from quorate.base.limits import PIPELINE_PATIENCE_MS
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest

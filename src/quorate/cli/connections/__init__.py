@@ -1,1 +1,1 @@
-"""How commands connect to nodes. Start with `link`; long jobs use `bulk_client` instead."""
+"""How commands connect to nodes. Start with `link`; long jobs use `cli.import_export.bulk_client` instead."""

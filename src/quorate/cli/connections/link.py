@@ -28,8 +28,8 @@ from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, encode, failure_of_error
 from quorate.node.users.users import NO_ADMIN
+from quorate.server.addresses import parse_address
 from quorate.server.directory.json_files import reason
-from quorate.server.settings.addresses import parse_address
 
 NODE_DEFAULT = "127.0.0.1:7401"
 CONNECT_TIMEOUT_S = 5.0

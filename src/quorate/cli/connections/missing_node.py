@@ -12,8 +12,8 @@ from typing import Final
 
 from quorate.cli.connections.tls import tls_context
 from quorate.net.address import join_address
+from quorate.server.addresses import LOOPBACK, parse_address
 from quorate.server.cluster.identity import http_default
-from quorate.server.settings.addresses import LOOPBACK, parse_address
 from quorate.server.settings.own_addresses import is_this_machine
 
 _TIMEOUT_S: Final = 0.5

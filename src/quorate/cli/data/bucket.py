@@ -14,8 +14,8 @@ from typing import Any
 import click
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
-from quorate.cli.common.bucket_names import may_hold_keys
 from quorate.cli.common.options import bucket_bytes, confirm, in_seconds, yes_option
+from quorate.cli.connections.bucket_names import may_hold_keys
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.data.bucket_epochs import delete_command, prune_command, rollback_command

@@ -13,8 +13,8 @@ import click
 
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import bucket_bytes, check_answerable, confirm, yes_option
+from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document
 

@@ -24,9 +24,9 @@ from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.base.limits import BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, KIB
 from quorate.cli.common.options import LocalPath, bucket_bytes
 from quorate.cli.common.retry import Patience
-from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.data.bucket_epochs import force_option, replacing
+from quorate.cli.import_export.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.import_export.commands import announce_trimming, concurrency_option, open_any_rows, patience_option
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.export_format import COLLECTION_TYPES

@@ -10,8 +10,8 @@ import click
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
-from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import LocalPath, bucket_bytes, partial_option, warn_of_gaps, write_bytes
+from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document

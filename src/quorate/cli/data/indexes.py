@@ -8,8 +8,8 @@ from typing import Any
 import click
 
 from quorate.base.errors import CallerError, Unavailable
-from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import bucket_bytes, partial_option, warn_of_gaps, write_bytes
+from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table

@@ -18,13 +18,12 @@ from xxhash import xxh32_hexdigest
 from quorate._platform import names_descriptor, names_stdout
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.plain_text import printable, printable_json
-from quorate.cli.common.bucket_names import has_properties, unknown_bucket
 from quorate.cli.common.options import Duration, LocalPath, bucket_bytes
 from quorate.cli.common.retry import PATIENCE_S_DEFAULT, Patience
-from quorate.cli.common.s3 import PathOrS3, downloaded, size_or_none, uploaded
-from quorate.cli.connections.bulk_client import BucketSink, BucketSource, ClusterAccess
+from quorate.cli.connections.bucket_names import has_properties, unknown_bucket
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import ERROR, OK, NotFound
+from quorate.cli.import_export.bulk_client import BucketSink, BucketSource, ClusterAccess
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_export import open_items
 from quorate.cli.import_export.export_format import marked
@@ -47,6 +46,7 @@ from quorate.cli.import_export.journal import (
     fingerprint,
 )
 from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
+from quorate.cli.import_export.s3 import PathOrS3, downloaded, size_or_none, uploaded
 from quorate.cli.import_export.saved_files import STDIN, files_read, layout_options, open_saved, size_of
 from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar

@@ -24,8 +24,8 @@ from msgspec.structs import replace
 from quorate._platform import names_descriptor, sync_file
 from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
 from quorate.cli.common.retry import Patience
-from quorate.cli.connections.bulk_client import BucketSource, ClusterAccess, old_nodes_refused
 from quorate.cli.connections.link import Link
+from quorate.cli.import_export.bulk_client import BucketSource, ClusterAccess, old_nodes_refused
 from quorate.cli.import_export.export_format import marked, read_value, write_line
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
 from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE

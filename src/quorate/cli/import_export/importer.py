@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown
 from quorate.base.limits import MIB, VALUE_BYTES_MAX_DEFAULT
 from quorate.cli.common.retry import Patience
-from quorate.cli.connections.bulk_client import BucketSink
+from quorate.cli.import_export.bulk_client import BucketSink
 from quorate.cli.import_export.export_format import COLLECTION_TYPES, Value, halves
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows

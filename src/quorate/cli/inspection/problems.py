@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
 from typing import Any
 
 from quorate.cli.output.regions import regions_behind
-from quorate.cli.output.tables import duration_text
+from quorate.cli.output.tables import duration_text, names_text
 
-NAMES_SHOWN_MAX = 6
 BACKLOG_SHOWN_MIN = 1_000
 """The smallest backlog of tombstones that is reported. A small one is normal whenever replicas differ."""
 BACKUP_OVERDUE_S = 26 * 3_600
@@ -66,13 +64,6 @@ def state_lines(states: dict[tuple[str, str], list[str]]) -> list[str]:
         f"{names_text(names)} {'is' if len(names) == 1 else 'are'} {state}: {reason}"
         for (state, reason), names in states.items()
     ]
-
-
-def names_text(names: Sequence[str]) -> str:
-    """Join node names, as in "n1, n2, n3". A long list is shortened to its first names."""
-    if len(names) <= NAMES_SHOWN_MAX:
-        return ", ".join(names)
-    return f"{', '.join(names[: NAMES_SHOWN_MAX - 1])} and {len(names) - NAMES_SHOWN_MAX + 1} more"
 
 
 def warning_text(warning: Document) -> str:

@@ -12,13 +12,21 @@ from quorate.base.keyspace import canonical_name
 from quorate.cli.common.options import bucket_bytes, key_bytes
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.cli.inspection.problems import backup_age_s, is_refused, names_text, problems_of, warning_text
+from quorate.cli.inspection.problems import backup_age_s, is_refused, problems_of, warning_text
 from quorate.cli.inspection.staleness import staleness_text
 from quorate.cli.membership.transfers import plan_text
 from quorate.cli.output.hosts import addresses_text
 from quorate.cli.output.json_values import iso_time
 from quorate.cli.output.regions import cell, column, print_regions
-from quorate.cli.output.tables import coloured_state, duration_text, show_document, show_line, show_table, size_text
+from quorate.cli.output.tables import (
+    coloured_state,
+    duration_text,
+    names_text,
+    show_document,
+    show_line,
+    show_table,
+    size_text,
+)
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.node.membership.workers import by_host
 from quorate.node.reports.documents import hints_document

@@ -10,8 +10,7 @@ import click
 from quorate.base.errors import CallerError
 from quorate.cli.common.options import check_answerable, confirm, yes_option
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.inspection.problems import names_text
-from quorate.cli.output.tables import show_document, show_line
+from quorate.cli.output.tables import names_text, show_document, show_line
 
 
 @click.group("level", epilog="\b\nExamples:\n  quorate level show\n  quorate level raise")

@@ -31,6 +31,7 @@ from quorate.cli.output.hosts import host_lines
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.net.address import join_address, split_address
 from quorate.node.membership.workers import by_host, worker_name
+from quorate.server.addresses import LOOPBACK
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     found_cluster,
@@ -42,7 +43,6 @@ from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.configuration import EngineName, NodeConfiguration, check_grace, check_partitions
 from quorate.server.directory.data_directory import WORKERS_FILE, close_to_others, keep_private, new_id, refuse_newer
 from quorate.server.network.client_ports import check_free
-from quorate.server.settings.addresses import LOOPBACK
 
 NODES_DEFAULT = 3
 NODES_MAX = 50

@@ -35,6 +35,7 @@ from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_na
 from quorate.cli.output.hosts import host_lines
 from quorate.net.address import PORT_MAX, join_address
 from quorate.node.membership.workers import worker_name
+from quorate.server.addresses import parse_address
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import (
     NAME_DEFAULT,
@@ -54,7 +55,6 @@ from quorate.server.directory.data_directory import (
     write_host_file,
 )
 from quorate.server.network.client_ports import bind
-from quorate.server.settings.addresses import parse_address
 from quorate.server.settings.own_addresses import settle_addresses
 
 KINDS = ("client", "http", "peer")

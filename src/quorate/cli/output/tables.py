@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 UNLIMITED_WIDTH = 10_000
 _STATE_STYLES = {"up": "green", "fenced": "red", "silent": "yellow", "unreachable": "red", "down": "red"}
+NAMES_SHOWN_MAX = 6
 
 
 def show_document(document: Any, as_json: bool, as_text: Callable[[Any], None]) -> None:
@@ -125,6 +126,13 @@ def size_text(size_bytes: int | None) -> str:
             return f"{size:.0f} {unit}" if unit == "bytes" else f"{size:.1f} {unit}"
         size /= 1024
     return f"{size:.1f} GiB"
+
+
+def names_text(names: Sequence[str]) -> str:
+    """Join node names, as in "n1, n2, n3". A long list is shortened to its first names."""
+    if len(names) <= NAMES_SHOWN_MAX:
+        return ", ".join(names)
+    return f"{', '.join(names[: NAMES_SHOWN_MAX - 1])} and {len(names) - NAMES_SHOWN_MAX + 1} more"
 
 
 def duration_text(seconds: float) -> str:

@@ -23,10 +23,10 @@ import click
 from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import json_option
-from quorate.cli.common.s3 import PathOrS3, temporary_folder, transfer_bar
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
+from quorate.cli.import_export.s3 import PathOrS3, temporary_folder, transfer_bar
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
 from quorate.node.membership.plans.region_changes import buckets_elsewhere
 from quorate.node.restore.backups import ID_FORMAT, KEEP_MAX

@@ -14,8 +14,8 @@ from typing import Any
 import click
 
 from quorate.base.errors import CallerError, Forbidden, QuorateError, Unavailable
-from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import bucket_bytes
+from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text

@@ -33,12 +33,12 @@ from quorate.base.limits import (
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import bucket_bytes
 from quorate.cli.common.retry import Patience
-from quorate.cli.common.s3 import PathOrS3
-from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.data.bucket_epochs import replacing
 from quorate.cli.exit_codes import NotFound
+from quorate.cli.import_export.bulk_client import ClusterAccess
+from quorate.cli.import_export.s3 import PathOrS3
 from quorate.cli.import_export.table_rows import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verified_backup

@@ -20,8 +20,8 @@ from quorate.base.ports import Engine, Space, WriteOperation
 from quorate.compat.format_1.records import converted_hint, converted_key, converted_record
 from quorate.compat.format_1.ring import converted_ledger, is_format_1
 from quorate.compat.rings import migrated_ledger, with_rings
-from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
 from quorate.dynamo.ring.schemes import scheme_of
+from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.node.membership.joint import JointPlacements
 from quorate.node.membership.metadata import ClusterMetadata, of_value

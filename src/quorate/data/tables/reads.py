@@ -16,7 +16,7 @@ from quorate.data.tables.storage import Undecoded, reserve_decoded
 from quorate.data.tables.table import Index, Table
 from quorate.data.tables.values import Item, item_size
 from quorate.data.transactions.runner import atomically
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.store import KeysRequest
 
 

@@ -18,7 +18,7 @@ from quorate.data.tables.limits import LONG_JSON_BYTES
 from quorate.data.tables.table import JSON_TYPE, Table
 from quorate.data.tables.values import Item
 from quorate.data.transactions.runner import atomically
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.requests import PutRequest
 from quorate.node.users.users import EVERYTHING
 

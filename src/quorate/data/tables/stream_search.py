@@ -15,11 +15,11 @@ from xxhash import xxh32_digest
 
 from quorate.base import steps
 from quorate.data.fan_out import for_each
+from quorate.data.key_locks import KeyLocks
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.tables import limits, streams
 from quorate.data.tables.table import Table
-from quorate.data.transactions.locks import KeyLocks
 
 _PAGES_PER_STEP: Final = 16
 _ENTRY_BYTES: Final = 120

@@ -22,7 +22,7 @@ from quorate.data.tables.expressions.updates import TOO_LARGE, updated
 from quorate.data.tables.storage import ITEMS, decoded, json_bytes, measured, store, transact, trusted, wait_to_decode
 from quorate.data.tables.table import Table, is_too_large
 from quorate.data.tables.values import Item, item_size
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 
 PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)
 CONDITION_FAILED: Final = "ConditionalCheckFailedException"

@@ -1,7 +1,7 @@
 """Runs commands, `MULTI` and scripts as optimistic transactions in `conflicts=none` buckets.
 
-Read `runner` first. It reads the keys, runs the operations on copies in a `workspace`, and commits what the `drafts`
-have recorded. `attempts` retries after a lost race, and `locks` orders the transactions of one node. `many_keys` has
+Read `runner` first. It reads the keys, runs the operations on copies (`data.workspaces`), and commits their
+changes. `attempts` retries after a lost race, and `data.key_locks` orders the transactions of one node. `many_keys` has
 the commands that need no copies. Within one replica group, Redis's transactions first try `at_leader`, where they
 cannot lose a race.
 

@@ -16,8 +16,8 @@ from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.in_doubt import InDoubtCommit
-from quorate.data.transactions.workspace import Fetched, Workspace
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.data.workspaces.workspace import Fetched, Workspace
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.node.pages.page_set import PageSet
 from quorate.node.requests import PutRequest
 from quorate.node.store import KeyStore

@@ -20,8 +20,8 @@ from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.in_doubt import InDoubtCommit
-from quorate.data.transactions.workspace import Workspace
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.data.workspaces.workspace import Workspace
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.intent_types import Step

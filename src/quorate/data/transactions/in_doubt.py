@@ -15,7 +15,7 @@ from typing import Final
 from quorate.base.failure import Failure
 from quorate.data.database import Database
 from quorate.data.session import Session
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.consensus import completions
 from quorate.node.requests import PutRequest
 

@@ -12,8 +12,8 @@ from typing import Final, TypeVar
 from quorate.base import limits
 from quorate.data.keys import Key
 from quorate.data.session import Session, size_of
-from quorate.data.transactions.workspace import Workspace
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.data.workspaces.workspace import Workspace
+from quorate.dynamo.requests import GetResult
 from quorate.node.versions.results import got
 
 S = TypeVar("S", bound=Session)

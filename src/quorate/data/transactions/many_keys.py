@@ -27,7 +27,7 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.attempts import CONTENDED, Attempts
 from quorate.data.transactions.runner import atomically
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import DELETE, IF_UNCHANGED
 from quorate.node.requests import PutRequest

@@ -18,8 +18,8 @@ from quorate.data.keys import Key, is_same_version, require_lasting_kind, requir
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.in_doubt import InDoubtCommit
-from quorate.data.transactions.workspace import Fetched, Workspace
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.data.workspaces.workspace import Fetched, Workspace
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import CommitResult

@@ -12,10 +12,11 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_digest
 
 from quorate.base.errors import CallerError
-from quorate.data import paged_reads, slices
+from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.ttls import TTL_MS_MAX, string_put
+from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import as_typed_put, is_typed, siblings_of
 from quorate.data.types import generic, strings
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT
@@ -27,7 +28,7 @@ _INVALID: Final = "DUMP payload version or checksum are wrong. For data from Red
 
 async def dump(session: Session, key: Key) -> bytes | None:
     """Return the key's payload, or None if it is absent. Of several siblings, it has the latest, as GET does."""
-    value = strings.latest(session.store, siblings_of(await paged_reads.get_whole(session, key)))
+    value = strings.latest(session.store, siblings_of(await typed_reads.get_whole(session, key)))
     if value is None:
         return None
     body = payload(value.content_type.encode(), value.value)

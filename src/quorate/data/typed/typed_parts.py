@@ -28,7 +28,7 @@ from quorate.data.typed.typed_values import as_typed_put, is_typed, siblings_of
 from quorate.data.types import elements as collections
 from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.streams.stored import ENTRIES, HEAD
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.dynamo.versions.record import Context, Element, Elements, Sibling
 from quorate.node.crdt.changes import CONTINUED, NOT_CONTINUED, Change, only_if_continued

@@ -25,7 +25,7 @@ from quorate.data.failures import Failed
 from quorate.data.session import Session
 from quorate.data.typed.typed_values import as_sibling, as_typed_put
 from quorate.data.types.streams.stored import HEAD
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context, Elements

@@ -25,7 +25,7 @@ from quorate.data.keys import STREAMS_NEED, check_element_name, needs_no_conflic
 from quorate.data.ttls import expiry_after
 from quorate.data.typed import long_json
 from quorate.data.types.streams import documents as streams
-from quorate.dynamo.quorum.requests import Collection, GetResult
+from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record import Sibling
 from quorate.node.crdt.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
 from quorate.node.crdt.elements import (

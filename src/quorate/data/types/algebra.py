@@ -15,7 +15,7 @@ from quorate.data.keys import Key, require_lasting_kind
 from quorate.data.session import Operation, Session, size_of
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import elements, in_place
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.pages import layout
 from quorate.node.pages.members import Members
 from quorate.storage.element_types import Elements

@@ -26,7 +26,7 @@ from quorate.data.keys import Key, check_element_name
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.ttls import BUCKET
-from quorate.dynamo.quorum.requests import GetResult, Outcome, Outcomes
+from quorate.dynamo.requests import GetResult, Outcome, Outcomes
 from quorate.node.crdt.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, EXPIRY, value_of, values
 from quorate.node.pages import layout

@@ -20,7 +20,7 @@ from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.ttls import BUCKET, NEVER, string_put
 from quorate.data.types import lists, strings
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context
 from quorate.node.crdt.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, ONLY_IF_ABSENT, Change, new_string
 from quorate.node.crdt.elements import EXPIRY, HASH, LIST, STREAM, TYPE_NAMES

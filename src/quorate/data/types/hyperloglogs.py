@@ -10,7 +10,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.crdt.changes import RAISE, Change
 from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
 

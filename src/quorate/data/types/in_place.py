@@ -27,7 +27,7 @@ from quorate.data.session import Failed, Session
 from quorate.data.transactions.attempts import CONTENDED
 from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record_types import VersionVector
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import (

@@ -18,7 +18,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements
-from quorate.dynamo.quorum.requests import Outcome
+from quorate.dynamo.requests import Outcome
 from quorate.node.crdt.changes import REMOVE, Change
 from quorate.node.pages.members import Members
 

@@ -24,7 +24,7 @@ from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
 from quorate.data.ttls import BUCKET
 from quorate.data.types import elements, expiry, lists, sets, sorted_sets
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import ASSIGN, IF_ABSENT, REMOVE, Change

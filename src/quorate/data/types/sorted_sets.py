@@ -18,7 +18,7 @@ from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
 from quorate.data.ttls import BUCKET
 from quorate.data.types import algebra, elements, in_place, pops
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.crdt import rescoring
 from quorate.node.crdt.changes import (
     ADD,

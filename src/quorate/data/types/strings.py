@@ -22,7 +22,7 @@ from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.ttls import BUCKET, expiry_after, string_put
 from quorate.data.types import elements
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Sibling
 from quorate.node.crdt.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF_PRESENT, KEEP, Change, patch
 from quorate.node.crdt.elements import COUNTER, EXPIRY, NUMBER_TYPE

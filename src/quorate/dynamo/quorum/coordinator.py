@@ -24,11 +24,11 @@ from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Job, Put
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
-from quorate.dynamo.quorum.requests import GetReply, GetRequest, PlainPutRequest, PutReply
+from quorate.dynamo.requests import GetReply, GetRequest, PlainPutRequest, PutReply
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.new_versions import Coordinated
+from quorate.dynamo.store.new_versions import Coordinated
+from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.record import Record, encode_record
-from quorate.dynamo.versions.records import Previous
 from quorate.net.messages import NO_PREVIOUS
 
 HELD_BACK: Final = "this node's copy is an old one and is compared with the others first; ask another node"

@@ -20,7 +20,7 @@ from quorate.base.keyspace import bucket_name, check_bucket_name, check_key
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Get, Put, partition_of
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardPlainPut, ForwardReply
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.messages import PeerMessage
 
 FORWARDS_SEEN_MAX: Final = 65_536

@@ -20,14 +20,14 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST, ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
+from quorate.dynamo.quorum.get_tally import ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
 from quorate.dynamo.quorum.messages import HintedRead, Read, ReadReply, Write
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.quorum.requests import GetReply, GetRequest, GetResult
+from quorate.dynamo.requests import GetReply, GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import context_of, live_siblings
 from quorate.dynamo.versions.record import Record, encode_record
-from quorate.net.messages import Status
+from quorate.net.messages import ABSENT_DIGEST, Status
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of
 

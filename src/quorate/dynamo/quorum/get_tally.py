@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Final
 
-ABSENT_DIGEST: Final = 0
+from quorate.net.messages import ABSENT_DIGEST
 
 WAIT: Final = 0
 DONE: Final = 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.limits import SLOTS
-from quorate.dynamo.quorum.requests import GetReply, GetRequest, PlainPutRequest, PutReply
+from quorate.dynamo.requests import GetReply, GetRequest, PlainPutRequest, PutReply
 from quorate.dynamo.ring.view import BucketView
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated
 
 from msgspec import Meta
 
@@ -17,24 +17,10 @@ from quorate.base.ranges import (
     Small,
     StorageKey,
 )
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PlainPutRequest, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PlainPutRequest, PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
-
-FLAG_FSYNC: Final = 1
-FLAG_LAST_WRITE_WINS: Final = 2
-FLAG_REPLACES_ALL: Final = 8
-"""The write should replace all other versions. A replica that holds a version unknown to the write sends `Conflict`."""
-FLAG_CHANGES_ELEMENTS: Final = 16
-"""The write changes a counter or collection. If the replica has changes that the write lacks, it returns its record."""
-FLAG_KEEPS_ELEMENTS: Final = 32
-"""With `FLAG_REPLACES_ALL`: do not replace the elements that the client has not read. Set for a put with a context in a
-last-write-wins bucket."""
-FLAG_REGISTER: Final = 64
-"""The bucket has `conflicts=none`, so the record with the greater Paxos ballot wins (`node.consensus`)."""
-FLAG_MAJORITY: Final = 128
-"""The write comes from another region. Acknowledge it only when a majority of this region's replicas has it."""
 
 
 class WriteReply(PeerReply, frozen=True, tag=2):

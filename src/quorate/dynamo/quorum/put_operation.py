@@ -20,9 +20,9 @@ from quorate.dynamo.quorum.messages import HintedWrite, Write, WriteReply
 from quorate.dynamo.quorum.put_plan import PutPlan, next_fallback, plan_record
 from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.quorum.requests import PutReply, PutResult
+from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.records import CommitCallback
+from quorate.dynamo.store.records import CommitCallback
 from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, Status
 
 _OK: Final = int(Status.OK)

@@ -12,18 +12,10 @@ from quorate.base.errors import DamagedRecord, Overloaded, PeerError, StorageErr
 from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.quorum.messages import (
-    FLAG_FSYNC,
-    FLAG_LAST_WRITE_WINS,
-    HintedRead,
-    HintedWrite,
-    Read,
-    ReadReply,
-    Write,
-    WriteReply,
-)
+from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.store.records import CommitCallback
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
-from quorate.dynamo.versions.records import CommitCallback
+from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_LAST_WRITE_WINS
 from quorate.net.dispatch import Handler
 from quorate.net.messages import PeerRequest, Status
 from quorate.storage.envelope import digest_of

@@ -16,8 +16,8 @@ from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import EXCHANGE_RECORDS_MAX
 from quorate.base.steps import Wait
 from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.store.storage import Storage
 from quorate.dynamo.versions.record import record_of_peer
-from quorate.dynamo.versions.storage import Storage
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of, pack
 

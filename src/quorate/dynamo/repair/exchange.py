@@ -37,7 +37,6 @@ from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.blocks import BlockMerge
 from quorate.dynamo.repair.leaf_scan import LeafScan
-from quorate.dynamo.repair.merkle import HashTree, children, widths
 from quorate.dynamo.repair.messages import (
     FillKeys,
     LeafKeys,
@@ -48,6 +47,7 @@ from quorate.dynamo.repair.messages import (
     TreeSumsReply,
 )
 from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
+from quorate.dynamo.store.merkle import HashTree, children, widths
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerRequest, Status
 from quorate.net.waits import Wait, admission, pause, run, together

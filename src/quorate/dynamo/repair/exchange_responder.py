@@ -22,7 +22,6 @@ from quorate.base.limits import (
 )
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.repair.leaf_scan import LeafScan
-from quorate.dynamo.repair.merkle import widths
 from quorate.dynamo.repair.messages import (
     FillKeys,
     LeafKeys,
@@ -33,6 +32,7 @@ from quorate.dynamo.repair.messages import (
     TreeSumsReply,
 )
 from quorate.dynamo.repair.reconcile import Comparison, check_listing
+from quorate.dynamo.store.merkle import widths
 from quorate.net.messages import Status
 from quorate.net.waits import admission, run
 

@@ -19,8 +19,8 @@ from quorate.base.limits import (
 )
 from quorate.base.ports import Space
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.repair.merkle import leaf_of
 from quorate.dynamo.repair.reconcile import range_of_partition
+from quorate.dynamo.store.merkle import leaf_of
 from quorate.net.waits import admission, pause
 from quorate.storage.envelope import unpack
 

@@ -12,11 +12,11 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.keyspace import bucket_of_storage_key
-from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_LAST_WRITE_WINS, FLAG_REGISTER
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists, Replicas
 from quorate.dynamo.ring.schemes import TOGETHER, Quorum, Scheme, placed_like
 from quorate.dynamo.ring.transition import StagedRing
+from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_LAST_WRITE_WINS, FLAG_REGISTER
 
 
 class Placement:

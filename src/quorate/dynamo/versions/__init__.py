@@ -1,6 +1,6 @@
-"""Data versioning (the paper's §4.4): how writes are ordered, merged and stored on one replica.
+"""Data versioning (the paper's §4.4): how writes are ordered and merged.
 
-Read `record_types` and `dotted_version_vectors` first, then `new_versions` (a put) and `records` (a replica's merge).
+Read `record_types` and `dotted_version_vectors` first. `dynamo.store` applies them to a replica's records.
 `values` is the interface through which the package `node` adds other kinds of values. Invariants:
 
 - Each write has an id, its *dot*, and no dot is ever issued twice (`actor`, `epochs`).

@@ -10,10 +10,10 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import is_storage_key
-from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
-from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_REGISTER, Read, Write
+from quorate.dynamo.quorum.messages import Read, Write
+from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_REGISTER
 from quorate.net.dispatch import Handler
-from quorate.net.messages import Status
+from quorate.net.messages import ABSENT_DIGEST, Status
 from quorate.node.batches.messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
 from quorate.node.context import NodeContext
 

@@ -12,12 +12,11 @@ import msgspec
 
 from quorate.base.errors import StorageError
 from quorate.dynamo.quorum.get_operation import outcome_of
-from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.versions.record import Record
-from quorate.net.messages import Status
+from quorate.net.messages import ABSENT_DIGEST, Status
 from quorate.node.batches.batch import Batch, Batched
 from quorate.node.batches.messages import BATCHED_RECORD_BYTES_MAX, ReadBatch
 from quorate.node.context import NodeContext

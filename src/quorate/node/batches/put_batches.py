@@ -14,7 +14,7 @@ from quorate.dynamo.quorum.messages import ReadReply, WriteReply
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.batches.batch import Batch, Batched
 from quorate.node.batches.messages import BATCHED_RECORD_BYTES_MAX, WriteBatch
 from quorate.node.context import NodeContext

@@ -27,7 +27,7 @@ from quorate.base.keyspace import (
     key_hash,
     storage_key,
 )
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.versions.record import Context
 from quorate.node.buckets.table_names import BUCKET_PREFIX

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.node_ports import Ports
-from quorate.dynamo.versions.storage import Storage
+from quorate.dynamo.store.storage import Storage
 from quorate.node.buckets.late_write_rules import SPAN_MS, LoneSpan, joined, thinned
 from quorate.node.membership.view import NodeView
 from quorate.storage.commit_queue import no_waiter

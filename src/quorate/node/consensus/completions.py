@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import KIB
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.node.consensus.register_types import ForwardResult, Sender
 from quorate.node.requests import Delivery, PutRequest
 from quorate.node.retries.operations import FORGOTTEN

@@ -15,7 +15,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import DONE
 from quorate.dynamo.quorum.jobs import Get, Put
-from quorate.dynamo.quorum.requests import GetReply, PutReply, PutResult
+from quorate.dynamo.requests import GetReply, PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
 from quorate.node.buckets.live_buckets import LiveBuckets

@@ -15,10 +15,10 @@ import msgspec
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.limits import KIB, MIB
 from quorate.base.ports import Engine
-from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
+from quorate.dynamo.store.records import CommitCallback, RecordStore
 from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.record import Record, VersionVector
-from quorate.dynamo.versions.records import CommitCallback, RecordStore
+from quorate.net.messages import ABSENT_DIGEST
 from quorate.node.consensus.promises import Promises
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register
 from quorate.node.consensus.registers import (

@@ -23,7 +23,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash
 from quorate.base.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Clock
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.dynamo.versions.version_vectors import end_of_block

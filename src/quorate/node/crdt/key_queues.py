@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Final
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts, is_long
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.requests import PutRequest

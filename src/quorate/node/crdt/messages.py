@@ -14,7 +14,7 @@ from quorate.base.ranges import (
     StorageKey,
 )
 from quorate.dynamo.quorum.messages import ReadReply
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerRequest
 
 Edit = tuple[Count, Count, Body]

@@ -29,7 +29,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.dynamo.quorum.requests import Outcome
+from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Actor, Dot, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, writes_after

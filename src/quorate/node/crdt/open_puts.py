@@ -19,8 +19,9 @@ from typing import Any, Final
 from quorate.base.keyspace import split_storage_key
 from quorate.base.steps import Wait
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, FLAG_REPLACES_ALL, Read, ReadReply
+from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
 from quorate.node.batches.put_batches import BatchedPut, PutBatch

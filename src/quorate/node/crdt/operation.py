@@ -32,13 +32,14 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, Conflict
+from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.put_plan import PutPlan
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.record import Record, record_of_peer
-from quorate.dynamo.versions.records import Previous
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.buckets.live_buckets import RETIRED
 from quorate.node.crdt.changes import ADD, ASSIGN, is_long, keeps_expiry

@@ -12,7 +12,7 @@ from typing import Final
 from quorate.base.failure import WITH_CONFLICTS, Failure
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.jobs import Put
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.context import NodeContext

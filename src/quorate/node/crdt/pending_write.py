@@ -13,9 +13,9 @@ from typing import Final
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
+from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.actor import ACTOR_MAX, member_of, remembers
 from quorate.dynamo.versions.record import Record
-from quorate.dynamo.versions.records import Previous
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change
 from quorate.node.crdt.elements import EXPIRY

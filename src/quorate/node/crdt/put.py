@@ -20,7 +20,7 @@ from quorate.base.keyspace import key_hash
 from quorate.dynamo.quorum.messages import Conflict, ForwardReply
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
-from quorate.dynamo.quorum.requests import PutReply, PutResult
+from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, Status

@@ -17,7 +17,7 @@ from quorate.base.hyperloglog import REGISTERS
 from quorate.base.limits import BYTES_PAGED_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, MEMBERS_PAGED_MAX
 from quorate.base.numbers import amount_of, number_of, refuse_overflow, text_of, total
 from quorate.base.ranges import COUNT_MAX
-from quorate.dynamo.quorum.requests import Outcome
+from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import VALUE, Actor, Context, Record, Sibling
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.crdt import elements as read

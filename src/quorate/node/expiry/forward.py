@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.node.context import NodeContext
 from quorate.node.expiry.messages import ForwardExpiry

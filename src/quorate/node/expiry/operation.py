@@ -25,7 +25,7 @@ from quorate.base.steps import Wait, run
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import plan_put, plan_record
-from quorate.dynamo.quorum.requests import GetResult, PutReply, PutResult
+from quorate.dynamo.requests import GetResult, PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import NO_PREVIOUS

@@ -16,7 +16,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_of_storage_key, storage_key
 from quorate.base.limits import ONE_ROUND_RECORDS_BYTES_MAX
-from quorate.dynamo.quorum.requests import Outcome, PutResult
+from quorate.dynamo.requests import Outcome, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.consensus.proposals import may_have_dropped_completion

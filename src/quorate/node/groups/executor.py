@@ -14,7 +14,7 @@ from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure, FailureKind
 from quorate.base.keyspace import storage_key
 from quorate.base.ports import Clock
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.dynamo.versions.record import Actor, Record
 from quorate.node.buckets.live_buckets import LiveBuckets

@@ -10,7 +10,7 @@ from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
 from quorate.base.limits import BYTES_PER_MS_MIN, IN_FLIGHT_REQUESTS_MAX
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.consensus.registers import ROUND_MAX
 from quorate.node.context import NodeContext

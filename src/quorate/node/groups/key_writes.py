@@ -6,7 +6,7 @@ from functools import partial
 
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.ranges import NUMBER_MAX
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Record
 from quorate.node.consensus.proposals import TOO_LARGE, OwnEvents, encoded, is_too_large
 from quorate.node.consensus.register_store import Held, RegisterStore

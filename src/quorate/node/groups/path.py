@@ -20,7 +20,7 @@ from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.jobs import Job as Request
-from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply
+from quorate.dynamo.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.ring.view import Placement
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites

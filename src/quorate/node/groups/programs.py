@@ -22,7 +22,7 @@ from quorate.base.limits import (
     ONE_ROUND_WRITES_BYTES_MAX,
     PROGRAM_REPLY_BYTES_MAX,
 )
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Dot, Record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.crdt.changes import adopts, is_long

@@ -20,7 +20,7 @@ from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX, REQUEST_TIMEOUT_DEFAULT_
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.steps import Wait
-from quorate.dynamo.versions.records import RecordStore
+from quorate.dynamo.store.records import RecordStore
 from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.groups.messages import Entry

@@ -19,10 +19,10 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
 from quorate.dynamo.gossip.answers import answer
-from quorate.dynamo.quorum.messages import FLAG_MAJORITY
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.write_flags import FLAG_MAJORITY
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run, together
 from quorate.node.crdt.key_queues import WaitingRequest

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
-from quorate.dynamo.quorum.requests import Outcome
+from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import Record
 from quorate.node.crdt.changes import EXCHANGE
 from quorate.node.crdt.key_queues import WaitingRequest

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
-from quorate.dynamo.quorum.requests import Outcome, PutResult
+from quorate.dynamo.requests import Outcome, PutResult
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.net.waits import Wait, pause

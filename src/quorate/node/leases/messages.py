@@ -20,7 +20,7 @@ from quorate.base.ranges import (
     ReplicaNumbers,
     StorageKey,
 )
-from quorate.dynamo.quorum.requests import Outcomes
+from quorate.dynamo.requests import Outcomes
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.node.leases.takes import CompletionRecord, Take
 from quorate.node.requests import OriginNode

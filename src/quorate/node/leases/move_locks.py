@@ -31,11 +31,10 @@ from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.gossip.answers import Answers, ask
-from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
-from quorate.dynamo.quorum.requests import PutReply, PutResult
+from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.net.messages import NO_PREVIOUS
+from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS
 from quorate.net.waits import run
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import (

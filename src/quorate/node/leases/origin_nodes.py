@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from quorate.base.errors import PeerError
 from quorate.base.failure import Code, Failure
 from quorate.base.steps import Wait, run
-from quorate.dynamo.quorum.requests import Outcome, PutReply, PutResult
+from quorate.dynamo.requests import Outcome, PutReply, PutResult
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import EXCHANGE, Change
 from quorate.node.crdt.elements import score_in

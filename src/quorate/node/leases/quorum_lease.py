@@ -18,13 +18,12 @@ from typing import ClassVar, Final
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.steps import Wait
-from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.replica import is_current
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
 from quorate.dynamo.versions.record import Record
-from quorate.net.messages import NO_PREVIOUS, Status
+from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS, Status
 from quorate.node.context import NodeContext
 from quorate.node.leases.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, LeaseTable
 from quorate.node.leases.messages import LeaseAsk, LeaseEnd, LeaseReply

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from quorate.base import limits
 from quorate.base.errors import Overloaded
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, encode_record
 from quorate.net.waits import pause
 from quorate.node.context import NodeContext

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from quorate.base.numbers import amount_of, number_of
-from quorate.dynamo.quorum.requests import Outcome
+from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import Context, Record, Sibling
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.crdt import seen

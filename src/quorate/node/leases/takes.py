@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from quorate.base.limits import CHANGES_MAX, TAKE_IN_DOUBT_MS_MAX
 from quorate.base.numbers import amount_of, number_of, text_of, total
 from quorate.base.ranges import Body, Count
-from quorate.dynamo.quorum.requests import Outcome
+from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.node.crdt import seen

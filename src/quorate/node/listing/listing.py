@@ -48,7 +48,7 @@ from quorate.base.limits import (
 from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.quorum.get_operation import NO_ROOM
-from quorate.dynamo.quorum.requests import GetRequest, GetResult
+from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, together

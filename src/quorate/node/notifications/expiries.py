@@ -21,7 +21,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetRequest, GetResult
+from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.context import NodeContext

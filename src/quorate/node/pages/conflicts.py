@@ -15,10 +15,10 @@ from typing import Final
 import msgspec
 
 from quorate.base.steps import Divided
-from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
 from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.record_types import Context, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
 from quorate.node.crdt.merge import before_each
 from quorate.node.crdt.sums import observed_resets_for
 from quorate.node.pages import reset_trees, tree

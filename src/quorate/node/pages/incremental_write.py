@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from quorate.base.errors import CallerError
-from quorate.dynamo.quorum.requests import Outcome
+from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
 from quorate.node.crdt.changes import Change, VersionRange
 from quorate.node.versions.write_rules import Rules

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.dynamo.quorum.requests import Outcome
+from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import Record
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.node.crdt.changes import (

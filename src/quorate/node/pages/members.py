@@ -13,7 +13,7 @@ from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
-from quorate.dynamo.quorum.requests import Collection
+from quorate.dynamo.requests import Collection
 from quorate.node.crdt.elements import LIST, STREAM, elements_of
 from quorate.node.crdt.shard_resets import without_expired
 from quorate.node.crdt.sums import without_reset_increments

@@ -5,13 +5,14 @@ from __future__ import annotations
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import key_hash
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST, WAIT
+from quorate.dynamo.quorum.get_tally import WAIT
 from quorate.dynamo.quorum.messages import ReadReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.quorum.requests import GetReply, GetResult
+from quorate.dynamo.requests import GetReply, GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.dynamo.versions.record_types import TOMBSTONE
+from quorate.net.messages import ABSENT_DIGEST
 from quorate.net.waits import run
 from quorate.node.context import NodeContext
 from quorate.node.crdt.rules import rules_of

@@ -11,12 +11,12 @@ from quorate.base.limits import RECORD_BYTES_MAX
 from quorate.base.steps import run
 from quorate.dynamo.quorum.coordinator import refuse_growth
 from quorate.dynamo.quorum.jobs import Get, Put
-from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
-from quorate.dynamo.versions.new_versions import Coordinated
+from quorate.dynamo.store.new_versions import Coordinated
+from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.record import Record, decode_record
-from quorate.dynamo.versions.records import Previous
+from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.node.batches.get_batches import GetBatches
 from quorate.node.batches.put_batches import BatchedPut, PutBatches
 from quorate.node.buckets.live_buckets import LiveBuckets

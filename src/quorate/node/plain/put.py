@@ -11,19 +11,14 @@ from typing import ClassVar, Final
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS
-from quorate.dynamo.quorum.messages import (
-    FLAG_CHANGES_ELEMENTS,
-    FLAG_KEEPS_ELEMENTS,
-    FLAG_REPLACES_ALL,
-    Conflict,
-    WriteReply,
-)
+from quorate.dynamo.quorum.messages import Conflict, WriteReply
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.put_tally import WAIT
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.quorum.requests import PutReply, PutResult
+from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.net.messages import PeerReply, Status
 from quorate.node.buckets.live_buckets import RETIRED
 from quorate.node.context import NodeContext

@@ -16,7 +16,7 @@ from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.coordinator import HELD_BACK
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Conflict
-from quorate.dynamo.quorum.requests import PutReply, PutResult
+from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
 from quorate.node.buckets.live_buckets import RETIRED

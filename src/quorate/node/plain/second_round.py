@@ -32,11 +32,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.record import Context, Record, Sibling, VersionVector
 from quorate.dynamo.versions.record_types import EXPIRY_CHANGED, TOMBSTONE
 from quorate.dynamo.versions.version_vectors import covers, descends
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
 from quorate.node.crdt.elements import has_names, latest_time
 from quorate.node.crdt.merge import before_each
 from quorate.node.crdt.sums import observed_resets_for, observed_resets_in

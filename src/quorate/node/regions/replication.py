@@ -5,7 +5,7 @@ That replica passes it on within its region, and acknowledges when enough replic
 long link once, and no node is a fixed gateway.
 
 If that replica refuses or disconnects, the next one is asked. An unacknowledged write becomes a hint
-(`dynamo.hints.handoff`). If the coordinator dies before it stores the hint, anti-entropy repairs the other region.
+(`dynamo.handoff`). If the coordinator dies before it stores the hint, anti-entropy repairs the other region.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.messages import FLAG_MAJORITY, Conflict, Write, WriteReply
+from quorate.dynamo.quorum.messages import Conflict, Write, WriteReply
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.write_flags import FLAG_MAJORITY
 from quorate.net.messages import Status
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.view import NodeView

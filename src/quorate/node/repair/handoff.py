@@ -1,10 +1,10 @@
-"""Extends the paper's hinted handoff (`dynamo.hints`) for regions, nodes that leave, and buckets that are deleted or
+"""Extends hinted handoff (`dynamo.handoff`) for regions, nodes that leave, and buckets that are deleted or
 change `conflicts`."""
 
 from __future__ import annotations
 
-from quorate.dynamo.hints.handoff import Delivery, Handoff
-from quorate.dynamo.hints.hint import Hint, split_hint_key
+from quorate.dynamo.handoff import Delivery, Handoff
+from quorate.dynamo.store.hint import Hint, split_hint_key
 from quorate.net.messages import PeerMessage
 from quorate.node.consensus.registers import trace_in
 from quorate.node.context import NodeContext

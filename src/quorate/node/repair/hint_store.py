@@ -1,14 +1,14 @@
-"""Extends the paper's hint store (`dynamo.hints`) for `conflicts=none` buckets and for retried writes."""
+"""Extends the paper's hint store (`dynamo.store.hints`) for `conflicts=none` buckets and for retried writes."""
 
 from __future__ import annotations
 
 from functools import partial
 
 from quorate.base.node_ports import Ports
-from quorate.dynamo.hints.hint import Hint
-from quorate.dynamo.hints.store import DecodedHint, HintStore
-from quorate.dynamo.quorum.messages import FLAG_REGISTER
+from quorate.dynamo.store.hint import Hint
+from quorate.dynamo.store.hints import DecodedHint, HintStore
 from quorate.dynamo.versions.values import Values
+from quorate.dynamo.write_flags import FLAG_REGISTER
 from quorate.node.consensus.registers import joined
 from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.storage.commit_queue import CommitQueue

@@ -18,10 +18,10 @@ import msgspec
 from quorate.base.errors import StorageError
 from quorate.base.ports import Engine, Space, WriteOperation
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.repair.merkle import Forest
-from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.schemes import Scheme
-from quorate.dynamo.versions.storage import Storage
+from quorate.dynamo.store.merkle import Forest
+from quorate.dynamo.store.storage import Storage
+from quorate.dynamo.store.trees import Trees
 from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)

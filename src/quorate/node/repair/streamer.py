@@ -24,10 +24,10 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.limits import HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write
 from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause
 from quorate.node.buckets.bucket_ranges import first_bucket

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.crdt.elements import HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
 from quorate.node.pages.layout import paged_in
 

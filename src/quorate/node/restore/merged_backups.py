@@ -19,7 +19,7 @@ from enum import Enum
 from functools import reduce
 from typing import Literal
 
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import EXPIRY_CHANGED, Elements, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import descends

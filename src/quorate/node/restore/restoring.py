@@ -32,7 +32,7 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
     RESTORE_BATCHES_MAX,
 )
-from quorate.dynamo.quorum.requests import GetRequest, GetResult
+from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch

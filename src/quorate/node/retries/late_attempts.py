@@ -22,7 +22,7 @@ from quorate.base.limits import (
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.load import Load
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_record
 from quorate.net.messages import Status

@@ -18,7 +18,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Read
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.versions.version_vectors import descends, join

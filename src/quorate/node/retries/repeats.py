@@ -15,10 +15,10 @@ from typing import Final
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.store.new_versions import Coordinated
+from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import Context, Record, encode_record
-from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.context import NodeContext

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
-from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutResult
+from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.net.waits import pause, run
 from quorate.node.buckets.live_buckets import is_refusal
 from quorate.node.consensus.completions import Deliveries

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMIT_RECORDS_MAX, PAGE_FANOUT
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, Outcomes, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.actor import ACTOR_MAX, EPOCH_MASK
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import decode_record, encode_record

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.requests import PutRequest

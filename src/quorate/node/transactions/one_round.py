@@ -12,7 +12,7 @@ from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.base.feature_level import GROUPS_LEVEL
 from quorate.base.keyspace import bucket_name
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.net.waits import pause
 from quorate.node.buckets.live_buckets import is_refusal
 from quorate.node.consensus.completions import is_final

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutReply, PutResult
+from quorate.dynamo.requests import GetResult, Outcomes, PutReply, PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import IF_UNCHANGED, adopts
 from quorate.node.pages.adoption import Builder

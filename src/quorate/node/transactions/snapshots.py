@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Protocol
 
 from quorate.base.failure import Failure
 from quorate.base.limits import MIB
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import has_expired

@@ -8,7 +8,7 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.base.limits import FAN_OUT_REQUESTS_MAX
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.waits import Wait, pause, together
 from quorate.node.context import NodeContext

@@ -1,6 +1,6 @@
 """Builds the new record for a put, a retry, or a write of a collection's *elements*, on the coordinator.
 
-This extends `dynamo.versions.new_versions`. A put with a context leaves the elements that the context does not cover,
+This extends `dynamo.store.new_versions`. A put with a context leaves the elements that the context does not cover,
 even under last-write-wins. A *second round* repeats a put to replace versions that replicas report
 (`node.plain.second_round`). A write *ends* another by listing its id, which hides its retries
 (`node.retries.attempts`). A record's *marker* is the oldest actor that this node may reuse for the key
@@ -16,10 +16,11 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.store.new_versions import COUNTER_MAX, Coordinated, NewVersions, limit_siblings
+from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, winner
-from quorate.dynamo.versions.new_versions import COUNTER_MAX, Coordinated, NewVersions, limit_siblings
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     Actor,
@@ -31,7 +32,6 @@ from quorate.dynamo.versions.record import (
     decode_record,
     encode_record,
 )
-from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import EXCHANGE, PATCH, Change

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.requests import Collection, GetResult
+from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record import Context, Element, Record
 from quorate.node.crdt.elements import (
     COUNTER,

@@ -34,7 +34,7 @@ from quorate.base.keyspace import (
 )
 from quorate.base.limits import RESTORE_RECORD_BYTES_MAX
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
+from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.node.consensus.registers import joined, may_have_pending, trace_in
 from quorate.node.pages.layout import may_be_paged, roots_in

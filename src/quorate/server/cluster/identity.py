@@ -29,6 +29,7 @@ from quorate.base.errors import StartupError
 from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
 from quorate.net.address import PORT_MAX, join_address
+from quorate.server.addresses import LOOPBACK, is_wildcard, parse_address
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     OwnAddresses,
@@ -44,7 +45,6 @@ from quorate.server.configuration import (
     decode_secret,
 )
 from quorate.server.directory.data_directory import DataDirectory, Identity, new_id, read_retirement
-from quorate.server.settings.addresses import LOOPBACK, is_wildcard, parse_address
 
 NAME_DEFAULT = "n1"
 HTTP_OFFSET = 100

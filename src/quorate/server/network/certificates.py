@@ -18,13 +18,13 @@ from typing import Final, NamedTuple
 from cryptography import x509
 
 from quorate.adapters.transport.tls import CertificateFiles, PeerTls, make_tls
-from quorate.api.http.server import HttpServer
+from quorate.api.http_server import HttpServer
 from quorate.api.resp.server import RespServer
 from quorate.base.errors import StartupError
 from quorate.net.address import split_address
+from quorate.server.addresses import is_loopback
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.json_files import failing_as
-from quorate.server.settings.addresses import is_loopback
 from quorate.server.settings.reloading import Reloading
 
 EXPIRES_SOON_S: Final = 7 * 86_400

@@ -15,15 +15,15 @@ from typing import Final, Literal
 
 from quorate._platform import command_that_shows_listener
 from quorate.api.http.problems import Problem, raw_answer
-from quorate.api.http.server import HttpServer
+from quorate.api.http_server import HttpServer
 from quorate.api.resp import replies
 from quorate.api.resp.server import RespServer
 from quorate.api.sockets import has_all
 from quorate.base.errors import StartupError
 from quorate.base.limits import TLS_HANDSHAKES_MAX
+from quorate.server.addresses import parse_address
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.tls_port import TlsPort
-from quorate.server.settings.addresses import parse_address
 
 REFUSALS: Final = {
     "redis": replies.error("NOTLS", "this port accepts TLS connections only"),

@@ -20,8 +20,8 @@ from msgspec.structs import replace
 
 from quorate.base.errors import StartupError
 from quorate.net.address import join_address
+from quorate.server.addresses import is_loopback, is_wildcard, parse_address
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.settings.addresses import is_loopback, is_wildcard, parse_address
 
 CLIENT_PORT = 7401
 PEER_PORT = 7601

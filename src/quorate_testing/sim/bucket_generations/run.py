@@ -17,7 +17,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_epoch_of, bucket_name, bucket_of_storage_key, stored_bucket
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
 from quorate.node.buckets.bucket_epochs import Entry
 from quorate.node.node import Node

@@ -9,7 +9,7 @@ and its operator replaces the disk. That is a wipe, which is a kind of its own.
 from __future__ import annotations
 
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import split_hint_key
+from quorate.dynamo.store.hint import split_hint_key
 from quorate.node.repair.saved_trees import PREFIX as TREES
 from quorate_testing.sim.faults.kinds import BIT_FLIP
 from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene

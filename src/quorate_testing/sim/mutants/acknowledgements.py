@@ -10,7 +10,7 @@ from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_tally import FAIL, WAIT, JointPutTally
 from quorate.dynamo.quorum.replica import Replica
-from quorate.dynamo.versions.records import RecordStore
+from quorate.dynamo.store.records import RecordStore
 from quorate.net.messages import Status
 from quorate.net.requests import RequestTable
 from quorate.storage.commit_queue import CommitQueue

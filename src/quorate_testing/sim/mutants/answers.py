@@ -9,10 +9,9 @@ from typing import Any
 from quorate.base.errors import DamagedRecord
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import GetTally
-from quorate.dynamo.repair import bootstrap
-from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.versions import records
-from quorate.dynamo.versions.records import RecordStore
+from quorate.dynamo.store import bootstrap, records
+from quorate.dynamo.store.bootstrap import Bootstrap
+from quorate.dynamo.store.records import RecordStore
 from quorate.node.batches.batch_replica import BatchReplica
 from quorate.node.listing import scanner
 from quorate.node.repair import streamer

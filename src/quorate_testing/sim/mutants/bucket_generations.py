@@ -7,7 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.keyspace import bucket_name
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.versions.actor import make_actor, member_of
 from quorate.node.buckets import epoch_changes, late_writes
 from quorate.node.buckets.bucket_epochs import BucketEpochs

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.messages import FLAG_LAST_WRITE_WINS
 from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.write_flags import FLAG_LAST_WRITE_WINS
 from quorate.node.buckets import bucket_changes
 from quorate.node.membership.paxos import decisions
 from quorate.node.membership.plans import advance, succession

@@ -7,13 +7,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
-from quorate.dynamo.versions import new_versions as plain_versions
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.store import new_versions as plain_versions
+from quorate.dynamo.store.new_versions import Coordinated
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS

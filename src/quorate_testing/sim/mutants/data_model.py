@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
-from quorate.dynamo.quorum import requests
+from quorate.dynamo import requests
 from quorate.node.buckets import bucket_changes, conversion
 from quorate.node.consensus import register_values
 from quorate.node.crdt import events, sketches

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.dynamo.hints.handoff import Handoff
-from quorate.dynamo.hints.store import HintStore
+from quorate.dynamo.handoff import Handoff
 from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.store.hints import HintStore
 from quorate.node.repair.handoff import NodeHandoff
 from quorate_testing.sim.faults import DAYS, ONE_DOWN
 from quorate_testing.sim.mutants.patches import Patches

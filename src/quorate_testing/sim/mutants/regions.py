@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.dynamo.hints.handoff import Handoff
+from quorate.dynamo.handoff import Handoff
 from quorate.dynamo.ring.view import Placement
 from quorate.node.membership import view as node_view
 from quorate.node.regions import replication

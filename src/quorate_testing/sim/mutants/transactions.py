@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.data.transactions.attempts import Attempts
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.node.consensus import proposals
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.crdt.changes import ALWAYS

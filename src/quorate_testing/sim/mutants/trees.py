@@ -7,8 +7,8 @@ from typing import Any
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.blocks import BlockMerge
 from quorate.dynamo.repair.exchange import Exchange
-from quorate.dynamo.repair.trees import Trees
-from quorate.dynamo.versions.records import RecordStore
+from quorate.dynamo.store.records import RecordStore
+from quorate.dynamo.store.trees import Trees
 from quorate.node import node
 from quorate.node.repair.saved_trees import load_trees, shape_of
 from quorate_testing.sim.faults import DAYS, MEMBERSHIP

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.dynamo.quorum.forward import ForwardOperation
-from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS
 from quorate.dynamo.versions.record import Element, Elements, Record
+from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS
 from quorate.node import replica, values
 from quorate.node.crdt import missed_writes, writes
 from quorate.node.crdt.elements import amount_in

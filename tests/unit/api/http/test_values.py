@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from quorate.api.arguments import operation_id
 from quorate.api.http.handlers.siblings import _tag, boundary_of, multipart_body
 from quorate.api.http.parameters import unescape
-from quorate.api.http.server import FAILURES_LOGGED_MAX
+from quorate.api.http_server import FAILURES_LOGGED_MAX
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.dynamo.versions.record import Context, Sibling

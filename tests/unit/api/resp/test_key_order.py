@@ -10,7 +10,7 @@ import pytest
 
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.node.requests import PutRequest
 from tests.unit.resp_session import Session, command
 

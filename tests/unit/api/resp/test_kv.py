@@ -7,7 +7,7 @@ import json
 import pytest
 
 from quorate.base import limits
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.node.requests import PutRequest

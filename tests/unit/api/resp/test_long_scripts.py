@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from quorate.api.resp.commands.script_calls import ScriptCalls
 from quorate.api.resp.scripting import sandbox
-from quorate.api.resp.scripting.calls import ScriptCalls
 from quorate.api.resp.scripting.scripts import Scripts
 from quorate.base import limits
 from quorate.data.transactions import lookahead

@@ -12,7 +12,7 @@ from quorate.base.limits import REQUEUE_MS_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply, WriteReply
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.leases.messages import LeaseEnd
 from quorate.node.regions.messages import FarWrite
 from quorate.node.requests import ForwardPut

@@ -12,7 +12,7 @@ import pytest
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.rights import NEEDS
 from quorate.data.rights import Need
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.node.requests import PutRequest
 from quorate.node.users.users import UserChange
 from tests.unit.api.resp.user_sessions import OPERATORS, key_commands, session_of

@@ -13,7 +13,7 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.rights import NEEDS, SOURCES
 from quorate.api.resp.scripting.scripts import CHANNEL
 from quorate.data.rights import Need
-from quorate.dynamo.quorum.requests import GetRequest
+from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, KeysRequest

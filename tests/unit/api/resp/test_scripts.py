@@ -111,7 +111,7 @@ return removed"""
 
 
 def test_a_script_deletes_what_it_scans_over_several_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.api.resp.scripting.calls._SCANNED_MIN", 2)
+    monkeypatch.setattr("quorate.api.resp.commands.script_calls._SCANNED_MIN", 2)
     client = Clients().client()
     client.call("MSET", *[part for number in range(25) for part in (f"pages:{number}", 1)], "other:c", 1)
     assert client.call("EVAL", SWEEP, 0, "pages:*") == 25

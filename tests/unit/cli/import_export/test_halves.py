@@ -13,8 +13,8 @@ import pytest
 from quorate.base.errors import OutcomeUnknown
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
 from quorate.cli.common.retry import Patience
-from quorate.cli.connections.bulk_client import BucketSink
 from quorate.cli.connections.link import reply_error
+from quorate.cli.import_export.bulk_client import BucketSink
 from quorate.cli.import_export.export_format import read_value, write_line
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress

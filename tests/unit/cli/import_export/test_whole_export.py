@@ -12,9 +12,9 @@ import pytest
 
 from quorate.base.errors import Overloaded, Unavailable
 from quorate.cli.common.retry import Patience
-from quorate.cli.connections.bulk_client import OldNode
 from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export import exporter
+from quorate.cli.import_export.bulk_client import OldNode
 from quorate.cli.import_export.export_format import read_line
 from tests.unit.transaction_cluster import TransactionCluster
 

@@ -13,7 +13,7 @@ from quorate.dynamo.gossip.failure_detector import (
     TICK_INTERVAL_MS,
     FailureDetector,
 )
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.requests import RequestTable
 from tests.unit.small_cluster import Ports, SmallCluster, World
 
@@ -195,7 +195,7 @@ def test_one_silent_request_is_one_observation_and_late_helpers_are_not_blamed_f
 
 
 def _get(key: bytes) -> object:
-    from quorate.dynamo.quorum.requests import GetRequest
+    from quorate.dynamo.requests import GetRequest
 
     return GetRequest(b"b", key)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"k"

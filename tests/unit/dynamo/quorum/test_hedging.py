@@ -7,7 +7,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.messages import HintedRead, Read
-from quorate.dynamo.quorum.requests import GetRequest, GetResult
+from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.net.requests import TICK_MS
 from tests.unit.small_cluster import SmallCluster
 

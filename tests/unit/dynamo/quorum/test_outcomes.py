@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
 from quorate.client.wire.protocol import Command, Safety
 from quorate.dynamo.quorum.messages import HintedWrite, Write
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.crdt.changes import ADD, IF_ABSENT, IF_PRESENT, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.regions.messages import FarWrite

@@ -11,7 +11,7 @@ import pytest
 from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import HintedWrite, Write
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"k"

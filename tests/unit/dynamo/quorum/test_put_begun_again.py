@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.put_plan import PutPlan, next_fallback, plan_put
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.view import Placement
 from tests.unit.small_cluster import SmallCluster
 

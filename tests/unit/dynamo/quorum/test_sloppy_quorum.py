@@ -10,7 +10,7 @@ from quorate.base.ports import Space
 from quorate.base.read_only import Cause
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Write, WriteReply
 from quorate.dynamo.quorum.put_operation import PutOperation
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status

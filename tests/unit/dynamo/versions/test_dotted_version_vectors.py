@@ -7,11 +7,11 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import SIBLINGS_MAX
-from quorate.dynamo.quorum.requests import PlainPutRequest
+from quorate.dynamo.requests import PlainPutRequest
+from quorate.dynamo.store.new_versions import NewVersions
 from quorate.dynamo.versions.actor import EpochCounter
 from quorate.dynamo.versions.dotted_version_vectors import context_of, live_siblings, sync
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.new_versions import NewVersions
 from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Context
 from quorate.dynamo.versions.values import Values

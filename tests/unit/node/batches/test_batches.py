@@ -13,7 +13,7 @@ from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.messages import Conflict, Read, ReadReply, Write, WriteReply
 from quorate.dynamo.quorum.put_operation import PutOperation
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.batches.batch import Batch
 from quorate.node.batches.messages import (

@@ -12,7 +12,7 @@ import pytest
 from quorate.api.bucket_sizes import readable_sizes
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.reports import bucket_census

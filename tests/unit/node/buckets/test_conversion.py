@@ -12,10 +12,10 @@ import pytest
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.dynamo.hints.hint import unpack_hint
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.transition import Stage
+from quorate.dynamo.store.hint import unpack_hint
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.requests import PutRequest
 from quorate.node.restore.merged_records import merged_records

@@ -11,7 +11,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.buckets.late_write_rules import SPAN_MS, SPANS_MAX
 from quorate.node.buckets.lone_spans import SPANS_KEY
 from quorate.node.crdt.changes import ADD, ASSIGN, Change

@@ -16,11 +16,11 @@ from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import ring_of_reply
 from quorate.data.tables.completions import Attempt
 from quorate.data.tables.table import bucket_of
-from quorate.dynamo.repair.merkle import Forest
 from quorate.dynamo.ring.buckets import DEFAULTS, PINS, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.schemes import Quorum, changes_nothing, counts_of, pins_of, regions_kept
 from quorate.dynamo.ring.transition import Stage
+from quorate.dynamo.store.merkle import Forest
 from quorate.node.membership.create import create_ring
 from quorate.node.membership.metadata import of_value
 from quorate.node.repair.saved_trees import load_trees, save_trees, shape_of

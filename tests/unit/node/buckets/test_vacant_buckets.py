@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from tests.unit.bucket_commands import delete, done, step, stored, write
 from tests.unit.membership_cluster import MembershipCluster
 

@@ -9,7 +9,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetRequest, PutResult
+from quorate.dynamo.requests import GetRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.messages import PeerMessage
 from quorate.node.consensus.register_types import Ballot

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.consensus.completions import REPLIES_BYTES_MAX
 from quorate.node.consensus.registers import decode_register

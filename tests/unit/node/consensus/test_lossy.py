@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling

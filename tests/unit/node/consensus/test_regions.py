@@ -11,7 +11,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.store import Admin, KeysRequest, MembershipChange

@@ -11,7 +11,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.consensus import registers

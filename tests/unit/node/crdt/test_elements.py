@@ -11,7 +11,7 @@ from quorate.base.errors import CallerError, PeerError, WrongType
 from quorate.base.failure import Failure
 from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Element, Record, encode_record, record_of_peer
 from quorate.node.crdt.changes import (
     ADD,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import Conflict
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.crdt.sums import observed_resets_in

@@ -15,7 +15,7 @@ from quorate.base.keyspace import stored_bucket
 from quorate.base.options import NodeOptions
 from quorate.base.steps import Wait
 from quorate.data import paged_reads
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.indexes import entries, lookup
 from quorate.node.indexes.builds import STATES

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster

@@ -9,7 +9,7 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import ForwardReply, ReadReply, Write, WriteReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.membership import current_ring

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.base.members import Member
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.store import MembershipChange

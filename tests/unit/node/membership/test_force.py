@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.membership.plans.stages import FORCED_VERSIONS
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster

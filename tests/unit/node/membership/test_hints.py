@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.read_only import Cause
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster

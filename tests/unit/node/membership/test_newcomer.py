@@ -9,8 +9,8 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.gossip import GossipDigest, GossipStates, GossipSyn
-from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.repair.messages import TreeRoots
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.plans.bootstrap import BOOTSTRAPPED_KEY

@@ -8,8 +8,8 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.repair.messages import LeafKeysReply
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage

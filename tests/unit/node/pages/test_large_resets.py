@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import HASH
 from quorate.node.requests import PutRequest

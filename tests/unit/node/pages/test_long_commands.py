@@ -11,7 +11,7 @@ from msgspec import msgpack
 
 from quorate._process import collect_young_objects
 from quorate.base.limits import PAGES_KEPT_MS
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.consensus.registers import decode_register
@@ -36,7 +36,7 @@ def as_dict(flat: list[bytes]) -> dict[bytes, bytes]:
 def test_no_turn_touches_most_of_a_collection(conflicts: Conflicts, pages_per_turn: Longest, monkeypatch):
     monkeypatch.setattr("quorate.node.pages.members._CHUNK_MEMBERS_MAX", 64)
     cluster, names = cluster_of(conflicts, fanout=4), [f"m{number:04}" for number in range(1_200)]
-    monkeypatch.setattr("quorate.data.transactions.workspace.PAGE_FANOUT", 4)
+    monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
     redis, counts = client(cluster, 1), pages_per_turn(cluster)
     encoded = [name.encode() for name in names]
     assert (

@@ -144,7 +144,7 @@ def test_writes_of_two_regions_meet_a_long_one(watch: Longest, monkeypatch: pyte
 
 @pytest.mark.extended
 def test_a_transaction_with_long_writes_of_several_keys(watch: Longest, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("quorate.data.transactions.workspace.PAGE_FANOUT", 4)
+    monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
     slow_down(monkeypatch, "quorate.node.pages.replica.incremental_writes", 20)  # Longer than most requests may take.
     cluster = cluster_of("none", fanout=4)
     redis, keys = client(cluster, 1), ["b:a", "b:c"]
@@ -155,8 +155,8 @@ def test_a_transaction_with_long_writes_of_several_keys(watch: Longest, monkeypa
 
 
 def test_a_long_write_after_many_short_ones_in_a_transaction(watch: Longest, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("quorate.data.transactions.drafts._READ_PER_STEP", 64)
-    monkeypatch.setattr("quorate.data.transactions.workspace.PAGE_FANOUT", 4)
+    monkeypatch.setattr("quorate.data.workspaces.drafts._READ_PER_STEP", 64)
+    monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
     cluster = cluster_of("none", fanout=4)
     redis, counts = client(cluster, 1), watch(cluster)
     commands = [["SADD", "b:k", *range(begin, begin + 100)] for begin in range(0, SIZE, 100)]
@@ -180,7 +180,7 @@ def test_a_transaction_of_many_commands(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
     cluster = cluster_of("none", fanout=32)
     planned = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "_use_of")
-    looked_up = calls_per_turn(cluster, monkeypatch, "quorate.data.transactions.drafts", "_element_change")
+    looked_up = calls_per_turn(cluster, monkeypatch, "quorate.data.workspaces.drafts", "_element_change")
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", 0, 0)
     commands = [["HINCRBY", "b:k", number, 2] for number in range(600)] + [["INCR", "b:n"]] * 300

@@ -12,8 +12,8 @@ import pytest
 from quorate.base.errors import PeerError
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write
-from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.repair.messages import LeafKeys
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run

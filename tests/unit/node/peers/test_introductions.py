@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.dynamo.quorum.messages import Read, Write
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
 from quorate.node.peers.messages import Introduction, IntroductionReply
 from tests.unit.small_cluster import SmallCluster

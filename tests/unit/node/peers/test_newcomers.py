@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.metadata import following, of_value
 from quorate.node.membership.paxos.protocol import Announcement, Ballot, Prepare, RingValue

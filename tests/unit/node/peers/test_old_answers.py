@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorate.dynamo.quorum.messages import ReadReply
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
 from tests.unit.small_cluster import SmallCluster
 

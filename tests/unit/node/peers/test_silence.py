@@ -10,7 +10,7 @@ from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import LATE_MS
 from quorate.dynamo.gossip.silence import ASIDE_MS_MAX, SILENT_MS, TIMES_USUAL, Silence
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.net.requests import AGED_TICKS, TICK_MS, RequestTable
 from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import Ports, SmallCluster, World

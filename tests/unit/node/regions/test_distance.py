@@ -22,7 +22,7 @@ from quorate.dynamo.gossip.failure_detector import (
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.silence import SILENT_MS
 from quorate.dynamo.quorum.messages import Read
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.requests import TICK_MS
 from quorate.node.groups.messages import Accept

@@ -9,7 +9,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.messages import WriteReply
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.messages import Status
 from quorate.node.membership.joint import JointPlacements

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.reports import bucket_census
 from tests.unit.bucket_commands import sizes
 from tests.unit.long_commands import calls_per_turn

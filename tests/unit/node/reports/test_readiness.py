@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.read_only import Cause
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.reports.readiness import PATIENCE_MS
 from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, stocked, until_filled
 from tests.unit.small_cluster import SmallCluster

@@ -17,7 +17,7 @@ from quorate.base.limits import (
     STALENESS_TRIALS,
     STALENESS_WAITING_MAX,
 )
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.reports.staleness.trials import Trials
 from quorate.node.store import Admin

@@ -10,7 +10,7 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import RESTORE_BATCHES_MAX
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.epochs import EPOCHS_PER_BLOCK
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record

@@ -11,8 +11,8 @@ from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.repair.messages import LeafKeysReply
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply

@@ -9,7 +9,7 @@ from quorate.base.limits import SWEEP_CHUNK_RECORDS
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write, WriteReply
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply

@@ -9,7 +9,7 @@ from quorate.base.errors import StorageError
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, decode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run

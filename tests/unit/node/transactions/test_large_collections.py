@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate.data.transactions.element_list import ELEMENTS_MIN
+from quorate.data.workspaces.element_list import ELEMENTS_MIN
 from quorate.node.consensus.register_values import RegisterValue
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -59,7 +59,7 @@ def test_the_work_of_a_command_does_not_grow_with_the_collection(pattern: str, m
         sizes.append(0 if record is None else len(record.elements))
         return RegisterValue(next_event, clock, key, record, *others)
 
-    monkeypatch.setattr("quorate.data.transactions.workspace.RegisterValue", counted)
+    monkeypatch.setattr("quorate.data.workspaces.workspace.RegisterValue", counted)
     cluster = TransactionCluster()
     cluster.run_here(1)
     cluster.client(1).multi([pattern.format(at).split() for at in range(10 * ELEMENTS_MIN)])

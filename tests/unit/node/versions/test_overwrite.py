@@ -6,9 +6,9 @@ import random
 
 import pytest
 
+from quorate.dynamo.store.new_versions import COUNTER_MAX
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
-from quorate.dynamo.versions.new_versions import COUNTER_MAX
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling
 from quorate.node.requests import PutRequest
 from quorate.node.versions.new_versions import NodeVersions

@@ -17,8 +17,8 @@ from quorate.api.http.problems import Problem, of_failure
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_tag
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
-from quorate.data import paged_reads
 from quorate.data.tables import protection
+from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties, Conflicts, Durability, PlacementMode
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
@@ -191,7 +191,7 @@ async def get_range(call: Call) -> web.StreamResponse:
     check_tag(request.bucket, request.prefix)
     page = await call.perform(lambda session: session.keys(request))
     if request.values:
-        page = await call.perform(partial(paged_reads.with_whole_values, bucket=request.bucket, page=page))
+        page = await call.perform(partial(typed_reads.with_whole_values, bucket=request.bucket, page=page))
     entries = entries_of(page, request.values)
     return json_answer(RangeDocument(entries, page.cursor or None))
 

@@ -21,9 +21,9 @@ from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.preconditions import Tags, is_unchanged
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded
 from quorate.base.errors import CallerError
-from quorate.data import paged_reads
+from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import siblings_of
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
@@ -57,7 +57,7 @@ async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaita
     elif "If-None-Match" not in call.options:
         result = await _write_if_match(match, write)
     if result is None:
-        found = await call.perform(lambda session: paged_reads.get_whole(session, call.key))
+        found = await call.perform(lambda session: typed_reads.get_whole(session, call.key))
         result = PutResult(found.context, 0, done=False, before=found)
     for _ in range(ATTEMPTS_MAX):
         if result.done or result.before is None or not _are_met(call, result.before):

@@ -27,7 +27,7 @@ from quorate.api.http.documents import SiblingDocument, SiblingsDocument
 from quorate.api.http.preconditions import byte_range, is_unchanged
 from quorate.api.http.problems import Problem
 from quorate.data.typed.typed_values import siblings_of
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.node.versions.context_tokens import encode_context
 

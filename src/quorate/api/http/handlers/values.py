@@ -18,13 +18,12 @@ from quorate.api.http.call import Call
 from quorate.api.http.handlers.conditions import is_conditional, unmet, write_if_met
 from quorate.api.http.handlers.siblings import answer
 from quorate.api.http.problems import Problem
-from quorate.data import paged_reads
 from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
 from quorate.data.ttls import BUCKET
-from quorate.data.typed import typed_puts
+from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.typed_values import is_typed
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.requests import PutRequest
 from quorate.node.versions.context_tokens import encode_context
@@ -33,7 +32,7 @@ _NO_BODY_MAX = 64 * 1024
 
 
 async def get_value(call: Call) -> web.StreamResponse:
-    return await answer(call, await call.perform(lambda session: paged_reads.get_whole(session, call.key)))
+    return await answer(call, await call.perform(lambda session: typed_reads.get_whole(session, call.key)))
 
 
 async def put_value(call: Call) -> web.StreamResponse:
@@ -54,7 +53,7 @@ async def delete_value(call: Call) -> web.StreamResponse:
 
 async def _put_typed(session: Session, request: PutRequest) -> PutResult:
     result = await typed_puts.put(session, request)
-    return await paged_reads.with_whole_before(session, (request.bucket, request.key), result)
+    return await typed_reads.with_whole_before(session, (request.bucket, request.key), result)
 
 
 async def _put(call: Call, request: PutRequest, conditional: bool) -> web.StreamResponse:
@@ -64,7 +63,7 @@ async def _put(call: Call, request: PutRequest, conditional: bool) -> web.Stream
         put = replace(request, condition=condition, context=context)
         if put.operation and "Quorate-Retry-Age" in call.options:
             put = replace(put, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
-        return await call.perform(lambda session: (_put_typed if typed else paged_reads.put)(session, put))
+        return await call.perform(lambda session: (_put_typed if typed else typed_reads.put)(session, put))
 
     if conditional:
         result = await write_if_met(call, write)

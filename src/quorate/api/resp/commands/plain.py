@@ -18,7 +18,7 @@ from quorate.data.ttls import BUCKET
 from quorate.data.types.counters import addition
 from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.hashes import assignment
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.node.crdt.changes import ADDED
 from quorate.node.requests import PutRequest
 

@@ -23,10 +23,10 @@ import msgspec
 
 from quorate.base.errors import CallerError, PeerError, Unavailable
 from quorate.base.plain_text import printable_line
-from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.link import CONNECT_TIMEOUT_S
 from quorate.cli.connections.tls import encrypted
 from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.import_export.bulk_client import ClusterAccess
 from quorate.cli.import_export.journal import (
     REJECTS_SHOWN_MAX,
     RESTART,
@@ -43,8 +43,8 @@ from quorate.cli.import_export.redis.source import Shard, Source, wait_for_prima
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
 from quorate.client.wire.credentials import login_arguments
+from quorate.server.addresses import parse_address
 from quorate.server.directory.json_files import failing_as, write_document
-from quorate.server.settings.addresses import parse_address
 
 KEYS_PER_REQUEST = 4
 """A batch has this many keys for each concurrent request that --batch allows."""

@@ -44,7 +44,7 @@ stores the bucket, so the plan does not wait for an unreachable member once a ma
 **Lost members.** A member that the operator has declared stopped answers no reads, so it counts as having confirmed. It
 is no source, and neither is a replica that has lost its disk; writes that only such nodes held are lost. With f of
 them, a write is still on W − f of the other o − f, so min(o − W + 1, o − f) sources suffice. The same rule rebuilds a
-replica after the loss of its own disk (`dynamo.repair.bootstrap`).
+replica after the loss of its own disk (`dynamo.store.bootstrap`).
 
 A member that is merely unreachable exempts nobody from the rule. Beyond the rule, a new replica also compares itself
 with every reachable replica of O, which saves writes that used a lower W than the bucket's.

@@ -24,7 +24,7 @@ from quorate.base.errors import StorageError
 from quorate.base.keyspace import prefix_end
 from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import hint_key, unpack_hint
+from quorate.dynamo.store.hint import hint_key, unpack_hint
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.waits import Wait, admission, pause, run
 from quorate.node.component import Component

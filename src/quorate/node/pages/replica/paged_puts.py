@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from quorate.dynamo.store.new_versions import Coordinated
+from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.actor import ACTOR_MAX
-from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import (
     Context,
     Element,
@@ -15,7 +16,6 @@ from quorate.dynamo.versions.record import (
     decode_record,
     encode_record,
 )
-from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.node.crdt.merge import before_each
 from quorate.node.pages import layout, puts, reset_trees

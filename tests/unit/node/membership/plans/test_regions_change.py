@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
 from quorate.node.store import MembershipChange
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.settings.reloading import Reloading

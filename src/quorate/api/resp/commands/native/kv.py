@@ -37,9 +37,9 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.data import paged_reads
 from quorate.data.keys import condition_of_context
 from quorate.data.ttls import expiring_at, follows_bucket
-from quorate.data.typed import typed_puts
+from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.typed_values import is_typed, siblings_of
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
@@ -55,7 +55,7 @@ class PendingKvGet(PendingReply):
         if isinstance(result, GetResult) and result.collection is not None and result.collection.is_paged:
             session = session_for(self)
             session.run(
-                paged_reads.as_typed_value(session, (self.request.bucket, self.request.key), result), self.on_whole
+                typed_reads.as_typed_value(session, (self.request.bucket, self.request.key), result), self.on_whole
             )
         else:
             self.on_whole(result)
@@ -97,7 +97,7 @@ class PendingKvPut(PendingReply):
             self.fill(replies.bulk(context_token(result.context)))
         elif paged_reads.size_in_pages(result.before):
             session, key = session_for(self), (self.request.bucket, self.request.key)
-            session.run(paged_reads.with_whole_before(session, key, result), self.on_result)
+            session.run(typed_reads.with_whole_before(session, key, result), self.on_result)
         else:
             self.fill(got(result.before))
 

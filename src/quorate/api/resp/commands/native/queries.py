@@ -33,6 +33,7 @@ from quorate.base.keyspace import canonical_name, check_bucket_name, check_tag
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds, indexes, paged_reads
 from quorate.data.session import Options, Session
+from quorate.data.typed import typed_reads
 from quorate.node.indexes.declarations import Index, IndexChange, IndexType, feed_change
 from quorate.node.indexes.feed_protocol import WAIT_MS_MAX
 from quorate.node.indexes.queries import IndexesDocument
@@ -100,7 +101,7 @@ def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
     def on_keys(page: KeysPage) -> None:
         if any(map(paged_reads.size_in_pages, page.results)):
             session = session_for(pending)
-            session.run(paged_reads.with_whole_values(session, bucket, page), pending.unless_failed(on_page))
+            session.run(typed_reads.with_whole_values(session, bucket, page), pending.unless_failed(on_page))
         else:
             on_page(page)
 

@@ -10,13 +10,13 @@ from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.hints.store import HintStore
-from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.store.hints import HintStore
+from quorate.dynamo.store.new_versions import NewVersions
+from quorate.dynamo.store.records import CommitCallback, RecordStore
+from quorate.dynamo.store.trees import Trees
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.new_versions import NewVersions
-from quorate.dynamo.versions.records import CommitCallback, RecordStore
 from quorate.dynamo.versions.values import Values
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.record_cache import RecordCache

@@ -6,13 +6,13 @@ import pytest
 
 from quorate.base.errors import DamagedRecord, Overloaded
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
-from quorate.dynamo.hints.store import HintStore
+from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
+from quorate.dynamo.store.hints import HintStore
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.values import Values
 from quorate.storage.commit_queue import CommitQueue
-from tests.unit.dynamo.hints.node_ports import node_ports
+from tests.unit.dynamo.store.node_ports import node_ports
 from tests.unit.small_cluster import DictEngine, Ports, World
 
 KEY = b"\x00\x01\x01bkey"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.view import BucketView
 from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.bootstrap_cluster import (

@@ -31,7 +31,7 @@ from quorate.base.ports import Space, Witness
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.schemes import has_one_replica, sources_awaited
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
+from quorate.dynamo.store.storage import Storage
 from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)

@@ -2,7 +2,7 @@
 
 A put with a context replaces the siblings that the context covers. A put without one, and every put in a
 last-write-wins bucket, replaces all that the coordinator holds. A record's *marker* is the oldest actor that this node
-may reuse for it without repeating a dot (`actor`).
+may reuse for it without repeating a dot (`dynamo.versions.actor`).
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
 from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
-from quorate.dynamo.quorum.requests import PlainPutRequest, PutResult
+from quorate.dynamo.requests import PlainPutRequest, PutResult
+from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.actor import remembers, unobstructed, vouches
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, context_of, next_counter, update
 from quorate.dynamo.versions.epochs import Epochs
@@ -28,7 +29,6 @@ from quorate.dynamo.versions.record import (
     VersionVector,
     encode_record,
 )
-from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.net.messages import NO_PREVIOUS
 

@@ -1,4 +1,4 @@
-"""Delivers hints to the replicas that they are meant for.
+"""Hinted handoff (SOSP 2007, §4.6): delivers the writes that this node has stored for unreachable replicas.
 
 A *delivery* is one pass over a replica's hints, in key order and at the pace of background work. It begins when the
 replica is seen alive, and every `PASS_INTERVAL_MS` while hints remain. After a failure, the next pass begins after the
@@ -17,9 +17,9 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import BYTES_PER_MS_MIN, HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
-from quorate.dynamo.hints.hint import Hint, record_of, split_hint_key, unpack_hint
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.store.hint import Hint, record_of, split_hint_key, unpack_hint
 from quorate.net.messages import PeerMessage, Status
 
 log = logging.getLogger(__name__)

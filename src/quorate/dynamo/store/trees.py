@@ -24,10 +24,10 @@ from quorate.base.limits import DAMAGED_KEYS_MAX, MIB, SCAN_RECORDS_PER_OPERATIO
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.repair.merkle import Forest, HashTree, leaves_per_partition
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Scheme
 from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.store.merkle import Forest, HashTree, leaves_per_partition
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import unpack
 from quorate.storage.record_cache import RecordCache

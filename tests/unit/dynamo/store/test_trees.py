@@ -11,9 +11,9 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.base.read_only import Cause
-from quorate.dynamo.repair import trees as trees_module
-from quorate.dynamo.repair.merkle import LEAVES_MAX, LEAVES_TOTAL, Forest, leaves_per_partition
-from quorate.dynamo.repair.trees import Trees
+from quorate.dynamo.store import trees as trees_module
+from quorate.dynamo.store.merkle import LEAVES_MAX, LEAVES_TOTAL, Forest, leaves_per_partition
+from quorate.dynamo.store.trees import Trees
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.node.node import Node
 from tests.unit.small_cluster import SmallCluster

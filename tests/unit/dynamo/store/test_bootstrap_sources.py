@@ -9,9 +9,9 @@ import pytest
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetRequest, PutResult
-from quorate.dynamo.repair.bootstrap import PATIENCE_MS
+from quorate.dynamo.requests import GetRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.store.bootstrap import PATIENCE_MS
 from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, noted, stocked, trees_equal, until_filled
 from tests.unit.small_cluster import SmallCluster
 

@@ -19,9 +19,9 @@ from quorate.base.limits import CHANGES_PER_STEP_MAX, PAGE_FANOUT
 from quorate.base.steps import Divided, finished
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.transactions.drafts import Draft, draft_of, put_of, recorded
-from quorate.data.transactions.element_list import ELEMENTS_MIN, ElementList, edited_names, fits_unpaged
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.data.workspaces.drafts import Draft, draft_of, put_of, recorded
+from quorate.data.workspaces.element_list import ELEMENTS_MIN, ElementList, edited_names, fits_unpaged
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock

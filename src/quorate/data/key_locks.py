@@ -1,6 +1,6 @@
 """Orders the transactions of one node, so that those on the same key do not make each other repeat.
 
-These locks only save work. Correctness comes from the conditional writes of `attempts`.
+These locks only save work. Correctness comes from the conditional writes of `data.transactions.attempts`.
 """
 
 from __future__ import annotations

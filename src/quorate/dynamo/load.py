@@ -38,7 +38,7 @@ class Load:
         self.in_flight_bytes = 0
         self.requests_made = self._made_before = 0
         self.observed_every = 1
-        """The node measures the latency of one in this many requests (`request_outcomes`)."""
+        """The node measures the latency of one in this many requests (`dynamo.quorum.request_outcomes`)."""
         self.measures = Measures(now_ms)
         self.traffic = Traffic(now_ms)
         self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
@@ -77,7 +77,7 @@ class Load:
         self.concurrency.on_done(latency_ms, now_ms, self.in_flight + 1)
 
     def tick(self) -> None:
-        """Choose what fraction of requests is timed until the next tick. `dynamo.gossip.health` calls this."""
+        """Choose what fraction of requests is timed until the next tick. `dynamo.health` calls this."""
         busy = self.requests_made - self._made_before > REQUESTS_PER_TICK
         self.transfers.share.has_clients = self.requests_made > self._made_before
         self._made_before = self.requests_made

@@ -13,11 +13,11 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.limits import EXCHANGE_RECORD_BYTES_MAX, HINTS_BYTES_IN_FLIGHT_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, record_of, split_hint_key, unpack_hint
-from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
+from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, record_of, split_hint_key, unpack_hint
 from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.record import Actor, Record, encode_record, record_of_peer
 from quorate.dynamo.versions.values import Values
+from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 
 log = logging.getLogger(__name__)

@@ -17,9 +17,9 @@ from quorate.base.keyspace import key_hash
 from quorate.base.limits import CHANGES_MAX, CHANGES_PER_STEP_MAX, COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
 from quorate.data.keys import Key
-from quorate.data.transactions.element_list import ElementList
 from quorate.data.ttls import BUCKET, expiry_after, string_put
-from quorate.dynamo.quorum.requests import GetResult
+from quorate.data.workspaces.element_list import ElementList
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.node.crdt.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, EXPIRY

@@ -12,10 +12,10 @@ from quorate.base.failure import Failure
 from quorate.base.limits import HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.hints import store
-from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS, SLICE_HINTS
+from quorate.dynamo.handoff import HINT_TIMEOUT_MS, SLICE_HINTS
 from quorate.dynamo.quorum.messages import Write, WriteReply
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.requests import PutResult
+from quorate.dynamo.store import hints as store
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.messages import PeerMessage, Status
 from tests.unit.small_cluster import SmallCluster
@@ -160,7 +160,7 @@ def test_a_hint_that_grew_while_it_was_on_its_way_stays_and_goes_again() -> None
     key = next(key for space, key in cluster.engines[1].data if space == Space.HINTS)[2:]
     other = with_hints(1)
     ((_, stored),) = other.nodes[1].storage.hints.page(3, b"", 1)
-    from quorate.dynamo.hints.hint import hint_key, unpack_hint
+    from quorate.dynamo.store.hint import hint_key, unpack_hint
     from quorate.dynamo.versions.record import decode_record, encode_record
 
     theirs = decode_record(unpack_hint(hint_key(3, key), stored).body)

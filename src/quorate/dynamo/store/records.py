@@ -1,7 +1,7 @@
 """A replica's records: reading them, merging peers' records into them, and writing them.
 
 Each record is stored with a *marker*: the oldest of this node's ids in version vectors that a put of the key may reuse
-(`actor`). Markers never leave this node.
+(`dynamo.versions.actor`). Markers never leave this node.
 
 A merge loses no sibling and no clock entry, and creates no version. A damaged record is reported, and never returned.
 Every change updates the Merkle trees.
@@ -17,13 +17,12 @@ import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.node_ports import Ports
-from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
-from quorate.dynamo.repair.trees import Trees
+from quorate.dynamo.store.trees import Trees
 from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
 from quorate.dynamo.versions.values import Values
-from quorate.net.messages import NO_PREVIOUS
+from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.envelope import digest_of, pack, unpack
 from quorate.storage.record_cache import RecordCache, Stored

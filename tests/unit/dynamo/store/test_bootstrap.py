@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Read, ReadReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.node.listing.messages import Scan, ScanPosition, ScanReply

@@ -1,0 +1,4 @@
+"""The private copies of keys on which a transaction runs. Read `workspace` first, then `drafts`.
+
+Nothing here writes to the node: `data.transactions` commits what the drafts have recorded.
+"""
