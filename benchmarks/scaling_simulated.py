@@ -23,10 +23,10 @@ from statistics import median
 from scaling_figures import Simulated, keys_for_noise, noise_of_keys, noise_of_reader, noise_of_turns, spread
 from tests.unit.small_cluster import SmallCluster
 
+from quorate.dynamo.quorum.batch_messages import ReadBatch, WriteBatch
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.net.messages import PeerMessage
-from quorate.node.batches.messages import ReadBatch, WriteBatch
 from quorate.node.requests import PutRequest
 
 BUCKET = b"b"

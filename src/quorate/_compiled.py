@@ -56,7 +56,7 @@ CONSTANTS: Final = (
     "quorate/net/compression.py",
     "quorate/net/handshake.py",
     "quorate/net/messages.py",
-    "quorate/node/batches/messages.py",
+    "quorate/dynamo/quorum/batch_messages.py",
     "quorate/node/buckets/live_buckets.py",
     "quorate/node/consensus/register_types.py",
     "quorate/node/crdt/changes.py",

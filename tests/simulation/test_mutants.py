@@ -15,8 +15,8 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.dynamo.quorum.put_operation import PutOperation
-from quorate.dynamo.quorum.put_tally import PutTally
 from quorate.dynamo.store.records import RecordStore
+from quorate.node.plain.put import ExtendedPut
 from quorate_testing.sim.faults.kinds import ALL_KINDS
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_ranges, median_seeds, seen_by
@@ -148,11 +148,11 @@ def test_what_half_a_planting_has_replaced_is_put_back() -> None:
 
 
 def test_what_a_class_inherits_is_inherited_again() -> None:
-    assert "on_deadline" not in vars(PutOperation)
+    assert "on_time" not in vars(ExtendedPut)
     patches = Patches()
-    assert patches.replace(PutOperation, "on_deadline", None) is PutTally.on_deadline
+    assert patches.replace(ExtendedPut, "on_time", None) is PutOperation.on_time
     patches.undo()
-    assert "on_deadline" not in vars(PutOperation)
+    assert "on_time" not in vars(ExtendedPut)
 
 
 def test_two_bugs_are_not_planted_at_once() -> None:

@@ -21,11 +21,14 @@ from quorate.dynamo.handoff import Handoff
 from quorate.dynamo.health import Health
 from quorate.dynamo.load import Load
 from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum import batch_messages
 from quorate.dynamo.quorum import messages as quorum_messages
+from quorate.dynamo.quorum.batch_replica import BatchReplica
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardPlainPut, ForwardReply
+from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair import messages as repair_messages
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
@@ -36,7 +39,7 @@ from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.dynamo.store.storage import Storage
 from quorate.net.codec import Codec
 
-CODEC = Codec(gossip, gossip_messages, quorum_messages, repair_messages)
+CODEC = Codec(gossip, gossip_messages, quorum_messages, batch_messages, repair_messages)
 
 
 class DynamoNode:
@@ -49,7 +52,7 @@ class DynamoNode:
         storage = Storage(ports, read_only_mode, view, load.background, self._on_disk_failed)
         bootstrap = Bootstrap(ports, view, peers, storage)
         self.parts = parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
-        self._coordinator = Coordinator(parts)
+        self._coordinator = Coordinator(Operations(parts, self.get, self.put))
         self._handoff = Handoff(parts)
         self._anti_entropy = AntiEntropy(parts, self._handoff.delivers_to)
         self._health = Health(ports, peers, load, self._handoff.wake)
@@ -58,7 +61,8 @@ class DynamoNode:
             ports, rings, own, __version__, lacks_writes=lambda: False, on_time=lambda member, wall_ms: None
         )
         forwarded = ForwardTarget(parts, self._serve_forwarded).on_forward
-        peers.dispatch.register(Replica(parts).handlers())
+        replica = Replica(parts)
+        peers.dispatch.register(replica.handlers() | BatchReplica(parts, replica).handlers())
         peers.dispatch.register(self.gossip.handlers())
         peers.dispatch.register(
             {ForwardGet: forwarded, ForwardPlainPut: forwarded, ForwardReply: peers.dispatch.on_reply}

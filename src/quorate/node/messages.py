@@ -6,11 +6,11 @@ from typing import Final
 
 from quorate.dynamo.gossip import gossip as gossip_protocol
 from quorate.dynamo.gossip import messages as gossip
+from quorate.dynamo.quorum import batch_messages as batches
 from quorate.dynamo.quorum import messages as quorum
 from quorate.dynamo.repair import messages as repair
 from quorate.net.codec import Codec
 from quorate.node import requests
-from quorate.node.batches import messages as batches
 from quorate.node.buckets import messages as buckets
 from quorate.node.consensus import messages as consensus
 from quorate.node.crdt import messages as crdt

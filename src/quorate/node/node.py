@@ -22,6 +22,7 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.dynamo.health import Health
 from quorate.dynamo.load import Load
+from quorate.dynamo.quorum.batch_replica import BatchReplica
 from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.requests import GetReply, GetRequest, PutReply
@@ -33,7 +34,6 @@ from quorate.dynamo.versions.record_types import Record
 from quorate.net.dispatch import Handler
 from quorate.net.messages import PeerMessage
 from quorate.net.waits import run
-from quorate.node.batches.batch_replica import BatchReplica
 from quorate.node.buckets.dropped_buckets import DroppedBuckets
 from quorate.node.buckets.vacant_buckets import VacantBuckets
 from quorate.node.consensus.votes import RegisterVotes
@@ -491,7 +491,7 @@ class Node:
         replica = self.replica
         handlers: dict[type, Handler] = {
             **replica.handlers(),
-            **BatchReplica(self.coordinator).handlers(),
+            **BatchReplica(self.coordinator.parts, replica).handlers(),
             FarWrite: self.coordinator.cross_region.on_far_write,
             ReadAfterPuts: partial(open_puts.on_read, self.coordinator, replica.on_read),
             Introduction: lambda member, message, age_ms: self.introductions.on_introduction(member, message),

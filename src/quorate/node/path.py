@@ -11,7 +11,6 @@ from typing import Final, cast
 from quorate.base.failure import WITH_CONFLICTS, Failure
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.forward import ForwardOperation
-from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.ring.buckets import needs_serialised
@@ -25,7 +24,7 @@ from quorate.node.crdt.changes import IF_KEY_PRESENT, adds_data
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.leases.requeue import Requeuer
 from quorate.node.membership.regions import shown_region
-from quorate.node.plain.get import ExtendedGet
+from quorate.node.plain.operations import PlainOperations
 from quorate.node.requests import PutRequest
 from quorate.node.retries.forward import RetryingForward
 from quorate.node.transactions.protocol import is_ordinary
@@ -53,16 +52,11 @@ class Path(Coordinator):
     def __init__(
         self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
     ) -> None:
-        super().__init__(node.parts)
+        super().__init__(PlainOperations(node))
         self.node: Final = node
         self.live_buckets: Final = live_buckets
         self._lone_writes: Final = lone_writes
         self._requeuer: Final = requeuer
-        # Restart through the router, because the bucket may have been converted and need another path.
-        self.restart_get, self.restart_put = node.get, node.put
-
-    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
-        return ExtendedGet(self.node, bucket, placement, key, r, timeout_ms)
 
     def _refuse_unchecked(self, put: Put, failure: Failure) -> None:
         knows_kind = self.view.serves and not put.bucket.serialised

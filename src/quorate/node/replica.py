@@ -218,10 +218,13 @@ class ExtendedReplica(Replica):
             return False
         return not (view.has_registers and view.bucket_of(key).serialised and self._storage.registers.doubts(key))
 
+    def awaits_sync(self, key: bytes) -> bool:
+        return key in self._storage.registers.syncing
+
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
         """Send the record. If it is a register that is being fsynced, wait for that first: the reader treats the reply
         as a consensus vote, which must survive a power failure."""
-        if key in self._storage.registers.syncing:
+        if self.awaits_sync(key):
             self._storage.commits.wait(True, self._on_synced, (member, reply))
         else:
             super()._send_record(member, key, reply)

@@ -9,9 +9,9 @@ judged by check W, which looks at the disks.) A process that stands still has as
 from __future__ import annotations
 
 from quorate.base.errors import StorageError
+from quorate.dynamo.quorum.batch_messages import WriteBatch, WriteBatchReply
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.net.messages import PeerMessage, Status
-from quorate.node.batches.messages import WriteBatch, WriteBatchReply
 from quorate_testing.sim.cluster import Cluster, Machine
 from quorate_testing.sim.history import Violation
 

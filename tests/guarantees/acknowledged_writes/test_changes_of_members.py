@@ -10,12 +10,12 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.batches.messages import WriteBatch
 from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.requests import PutRequest
 from quorate.node.store import Admin, MembershipChange

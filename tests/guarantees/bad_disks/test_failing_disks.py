@@ -19,10 +19,10 @@ from quorate.adapters.storage.directory_check import Presence
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
-from quorate.node.batches.messages import WriteBatch
 from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.node import Node
 from quorate.node.storage import NodeStorage

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import ENDED_MAX
+from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.requests import PutResult
-from quorate.node.batches.messages import WriteBatch
 from quorate.node.crdt.changes import ADD, REMOVE, Change
 from quorate.node.crdt.elements import HASH
 from quorate.node.crdt.messages import ReadAfterPuts

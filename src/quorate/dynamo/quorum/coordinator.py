@@ -12,19 +12,19 @@ old and new replicas during a ring change. A partition is *held back* while a re
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import BYTES_PER_MS_MIN, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MAX_MS
-from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.dynamo.quorum.get_batches import GetBatches
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Job, Put
-from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
+from quorate.dynamo.quorum.operations import Operations
+from quorate.dynamo.quorum.put_batches import BatchedPut, PutBatches
+from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
-from quorate.dynamo.requests import GetReply, GetRequest, PlainPutRequest, PutReply
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.new_versions import Coordinated
 from quorate.dynamo.store.records import Previous
@@ -39,16 +39,18 @@ LEFT: Final = "this node has left the cluster, and no replica can be reached fro
 class Coordinator:
     """Serves the paper's get and put. Subclasses in `quorate.node` add features by overriding its protected methods."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, operations: Operations) -> None:
+        parts = operations.parts
         self.parts: Final = parts
         self.ports: Final = parts.ports
         self.view: Final = parts.view
         self.peers: Final = parts.peers
         self.load: Final = parts.load
-        self.restart_get: Callable[[GetRequest, GetReply], None] = self._restart_get
-        self.restart_put: Callable[[Any, PutReply], None] = self._restart_put
-        """`restart_get` and `restart_put` serve a request again from the beginning if the ring changes while it
-        runs."""
+        self.restart_get = operations.restart_get
+        self.restart_put = operations.restart_put
+        self._operations: Final = operations
+        self._get_batches: Final = GetBatches(operations)
+        self._put_batches: Final = PutBatches(operations)
 
     # --- Gets ---
 
@@ -66,12 +68,11 @@ class Coordinator:
             self._forward_get(get)
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
-        return GetOperation(self.parts, self.restart_get, bucket, placement, key, r, timeout_ms)
-
-    def _restart_get(self, request: GetRequest, reply: GetReply) -> None:
-        self.get(Get(self.view.bucket(request.bucket), request, reply))
+        return self._operations.new_get(bucket, placement, key, r, timeout_ms, None)
 
     def _coordinate_get(self, get: Get) -> None:
+        if self._get_batches.take(get):
+            return
         operation = self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms)
         operation.may_wait = not get.is_forwarded
         operation.start(get.reply)
@@ -108,9 +109,6 @@ class Coordinator:
             self._refuse_unchecked(put, refusal)
         else:
             self._route(put, size_bytes)
-
-    def _restart_put(self, request: PlainPutRequest, reply: PutReply) -> None:
-        self.put(Put(self.view.bucket(request.bucket), request, reply))
 
     def refuse(self, put: Put, failure: Failure) -> None:
         put.reply(self.load.put_failed(failure))
@@ -187,7 +185,7 @@ class Coordinator:
             self._on_error(put, error)
             return
         if made is not None:
-            self._replicate(put, plan, found, made)
+            self._replicate(put, plan, found, made, put.bucket.flags)
 
     def plan(self, bucket: BucketView, placement: Placement, w: int, strict: bool) -> PutPlan | Failure:
         """The nodes that will store a put, or a failure if fewer than `w` can be reached."""
@@ -225,10 +223,15 @@ class Coordinator:
         else:
             self.refuse(put, Failure("unavailable", f"this node's disk failed: {error}"))
 
-    def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated) -> None:
+    def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated, flags: int) -> None:
+        """Store and send the new record: under load in a batch, and otherwise with an operation of its own."""
         result, body, marker, previous_digest, _ = made
+        if self._put_batches.takes(put, plan, body):
+            self._put_batches.add(BatchedPut(put, plan, body, flags, previous_digest, result), marker, found[2])
+            return
         record = NewRecord(put.bucket, put.placement, put.key, body, previous_digest)
-        PutOperation(self.parts, record, plan, put.w, put.timeout_ms, result, put.reply).start(marker, found[2])
+        record.flags = flags
+        self._operations.new_put(put, record, plan, result, None).start(marker, found[2])
 
     # --- Limits ---
 

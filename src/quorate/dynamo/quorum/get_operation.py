@@ -52,7 +52,12 @@ def outcome_of(result: GetResult) -> str:
     return "ok" if count == 1 or result.collection is not None else "siblings" if count else "not_found"
 
 
-class GetOperation(GetTally):
+def live_result(key: bytes, record: Record | None, now_ms: int) -> GetResult:
+    """The live siblings of `record`, and a context that covers them."""
+    return GetResult(context_of(record, key_hash(key)), [] if record is None else live_siblings(record, now_ms))
+
+
+class GetOperation:
     """A running get. `GetTally` compares the answers, and this class sends the messages and the reply."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ReadReply,)
@@ -92,7 +97,7 @@ class GetOperation(GetTally):
         may_lack_replicas = peers.detector.suspects or len(candidates) < len(others) or not placement.coordinates
         if may_lack_replicas and not bucket.strict:
             candidates = self._with_fallbacks(candidates)
-        super().__init__(r, [parts.ports.number, *candidates[: r - 1]], candidates[r - 1 :])
+        self.tally: Final = GetTally(r, [parts.ports.number, *candidates[: r - 1]], candidates[r - 1 :])
 
     def _with_fallbacks(self, replicas: list[int]) -> list[int]:
         """Order the members to ask: healthy replicas, then fallbacks that may hold hints, then suspected replicas."""
@@ -120,19 +125,28 @@ class GetOperation(GetTally):
             verdict = self._finish()
             if verdict == DONE:
                 return
-        elif len(self.answers) + len(self.awaited) + len(self.unasked) < self.needed:
-            self.decided = True
+        elif len(self.tally.answers) + len(self.tally.awaited) + len(self.tally.unasked) < self.tally.needed:
+            self.tally.decided = True
             verdict = FAIL
         if verdict == FAIL:
             self._fail()
             return
         hedge_ms = min(parts.load.read_latency.estimate_ms, parts.ports.options.retry_ms)
         self.id = parts.peers.requests.open(self, min(hedge_ms, float(self.timeout_ms)))
-        awaited = list(self.awaited)
+        awaited = list(self.tally.awaited)
         if verdict == ASK_ANOTHER:
             self._act(ASK_ANOTHER)
         for member in awaited:
             self._ask(member, self.is_far)
+
+    def take_over(self, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
+        """Continue a batched get on its own. The batch has read `body` locally, and has asked `member`."""
+        self.id, self.version, self.reply = self.parts.peers.requests.add(self), version, reply
+        own = self.parts.ports.number
+        self.tally.unasked = [other for other in self.tally.awaited + self.tally.unasked if other not in (own, member)]
+        self.tally.awaited = [own, member]
+        self.tally.on_answer(own, digest, body)
+        self.parts.load.in_flight += 1
 
     def _read_here(self) -> int:
         """Count this node's own answer: its record, or its hints if it is a fallback."""
@@ -140,14 +154,14 @@ class GetOperation(GetTally):
         try:
             if not self.placement.coordinates:
                 if self._is_held_back():
-                    return self.on_failed(own)
+                    return self.tally.on_failed(own)
                 record = storage.hints.held_written(list(self.placement.write_replicas), key)
                 body = b"" if record is None else encode_record(record)
-                self.incomplete.append(own)
-                return self.on_answer(own, digest_of(key, body) if body else ABSENT_DIGEST, body)
+                self.tally.incomplete.append(own)
+                return self.tally.on_answer(own, digest_of(key, body) if body else ABSENT_DIGEST, body)
             stored = storage.records.read_written(key)
         except (DamagedRecord, StorageError):
-            return self.on_failed(own)
+            return self.tally.on_failed(own)
         digest, body = (ABSENT_DIGEST, b"") if stored is None else (stored[0], stored[2])
         if len(body) > CLIENT_UNCOUNTED_BYTES and not self.id:
             self.large_bytes = len(body)
@@ -155,11 +169,11 @@ class GetOperation(GetTally):
 
     def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
         if not self.parts.bootstrap.may_lack_writes(self.key):
-            return self.on_answer(own, digest, body)
+            return self.tally.on_answer(own, digest, body)
         if self.bucket.strict or self._is_held_back():
-            self.incomplete.append(own)
-            return self.on_failed(own)
-        return self.on_incomplete(own, digest, body)
+            self.tally.incomplete.append(own)
+            return self.tally.on_failed(own)
+        return self.tally.on_incomplete(own, digest, body)
 
     def _ask(self, member: int, full: bool) -> None:
         ports, placement = self.parts.ports, self.placement
@@ -174,10 +188,10 @@ class GetOperation(GetTally):
         if member in placement.read_replicas:
             message = Read(self.id, remaining_ms, self.version, self.key, full)
         else:
-            self.incomplete.append(member)
+            self.tally.incomplete.append(member)
             message = HintedRead(self.id, remaining_ms, self.version, list(placement.write_replicas), self.key, full)
         if not ports.transport.send(member, message):
-            self._act(self.on_failed(member))
+            self._act(self.tally.on_failed(member))
 
     def on_reply(self, member: int, message: ReadReply) -> None:
         status, body = message.status, message.body
@@ -187,19 +201,23 @@ class GetOperation(GetTally):
         if body and not self._is_usable(member, message):
             return
         if status == _OK:
-            verdict = self.on_answer(member, message.digest, body)
+            verdict = self.tally.on_answer(member, message.digest, body)
         elif status == _ABSENT:
-            verdict = self.on_answer(member, ABSENT_DIGEST, b"")
+            verdict = self.tally.on_answer(member, ABSENT_DIGEST, b"")
         elif status == _STALE_RING and not self.answered:
             self.parts.rings.when_newer(self.version, self._restart)
             return
         elif status == _NOT_READY:
             self.parts.peers.detector.on_not_ready(member, self.parts.ports.clock.monotonic_ms())
             if self.bucket.strict:
-                self.incomplete.append(member)
-            verdict = self.on_failed(member) if self.bucket.strict else self.on_incomplete(member, message.digest, body)
+                self.tally.incomplete.append(member)
+            verdict = (
+                self.tally.on_failed(member)
+                if self.bucket.strict
+                else self.tally.on_incomplete(member, message.digest, body)
+            )
         else:
-            verdict = self.on_failed(member)
+            verdict = self.tally.on_failed(member)
         if self.answered:
             self._on_late_answer(member)
         else:
@@ -213,7 +231,7 @@ class GetOperation(GetTally):
 
     def on_disconnected(self, member: int) -> None:
         if not self.answered:
-            self._act(self.on_failed(member))
+            self._act(self.tally.on_failed(member))
 
     def _act(self, verdict: int) -> None:
         if verdict == DONE:
@@ -221,12 +239,12 @@ class GetOperation(GetTally):
         if verdict == FETCH:
             self._fetch()
         elif verdict == ASK_ANOTHER:
-            self._ask(self.take_unasked(), True)
+            self._ask(self.tally.take_unasked(), True)
         elif verdict == FAIL:
             self._fail()
 
     def _fetch(self) -> None:
-        for member in self.unexplained():
+        for member in self.tally.unexplained():
             if member not in self.fetching:
                 self.fetching.append(member)
                 self._ask(member, True)
@@ -234,21 +252,21 @@ class GetOperation(GetTally):
     # --- Hedges and retries ---
 
     def owed(self) -> Iterable[tuple[int, float]]:
-        return [(member, self.outcomes.asked_ms(member)) for member in self.awaited]
+        return [(member, self.outcomes.asked_ms(member)) for member in self.tally.awaited]
 
     def on_silent(self, member: int) -> None:
         """Ask another member in place of one that has stopped responding, if the hedge or retry budget allows it."""
-        if self.answered or not self.unasked or member not in self.awaited:
+        if self.answered or not self.tally.unasked or member not in self.tally.awaited:
             return
         load, silent = self.parts.load, self.parts.peers.detector.silent
-        answered = len(self.answers)
-        if answered < self.needed <= answered + sum(other not in silent for other in self.awaited):
+        answered = len(self.tally.answers)
+        if answered < self.tally.needed <= answered + sum(other not in silent for other in self.tally.awaited):
             return  # Enough responsive members have already been asked to reach R.
-        self.unasked.sort(key=lambda other: other in silent)
-        other = self.unasked[0]
-        if other not in silent and other not in self.incomplete and (load.hedges.take() or load.retries.take()):
+        self.tally.unasked.sort(key=lambda other: other in silent)
+        other = self.tally.unasked[0]
+        if other not in silent and other not in self.tally.incomplete and (load.hedges.take() or load.retries.take()):
             self.parts.ports.count("reads_around_silence")
-            self._ask(self.take_unasked(), True)
+            self._ask(self.tally.take_unasked(), True)
 
     def on_time(self) -> None:
         """Handle this get's timer. It fires first to hedge, then every `retry_ms` to retry, and last at the
@@ -257,15 +275,15 @@ class GetOperation(GetTally):
         retry_ms, hedge_ms = ports.options.retry_ms, 0.0
         distant = peers.detector.distant
         if distant:  # Delay hedges and retries by the round trip to the nearest member that has yet to answer.
-            nearest_ms = min([distant.get(member, 0.0) for member in self.awaited], default=0.0)
+            nearest_ms = min([distant.get(member, 0.0) for member in self.tally.awaited], default=0.0)
             retry_ms += nearest_ms
-            hedge_ms = min(max(nearest_ms, peers.patience_ms(self.unasked[:1])), retry_ms)
+            hedge_ms = min(max(nearest_ms, peers.patience_ms(self.tally.unasked[:1])), retry_ms)
         now_ms = ports.clock.monotonic_ms()
         waited_ms = now_ms - self.outcomes.started_ms
-        self.outcomes.report_timeouts(self.awaited, now_ms)
+        self.outcomes.report_timeouts(self.tally.awaited, now_ms)
         if waited_ms < self.timeout_ms and not (self.answered and waited_ms >= retry_ms):
             self._on_slow(waited_ms, hedge_ms, retry_ms)
-        elif self.on_deadline() == FAIL:
+        elif self.tally.on_deadline() == FAIL:
             self._fail()
         else:
             peers.requests.close(self.id)
@@ -275,14 +293,14 @@ class GetOperation(GetTally):
         budget = parts.load.hedges if hedging else parts.load.retries
         if not self.answered and waited_ms >= hedge_ms and self._may_ask(hedging) and budget.take():
             parts.ports.count("reads_hedged" if hedging else "reads_retried")
-            self._ask(self.take_unasked(), True)
+            self._ask(self.tally.take_unasked(), True)
         next_ms = (hedge_ms if waited_ms < hedge_ms else retry_ms) - waited_ms if hedging else retry_ms
         parts.peers.requests.remind(self.id, min(next_ms, self.timeout_ms - waited_ms))
 
     def _may_ask(self, hedging: bool) -> bool:
         """True if another member is left to ask. A hedge never goes to a bootstrapping one, which may lack the
         value."""
-        return bool(self.unasked) and not (hedging and self.unasked[0] in self.incomplete)
+        return bool(self.tally.unasked) and not (hedging and self.tally.unasked[0] in self.tally.incomplete)
 
     def _remaining_ms(self) -> float:
         return self.timeout_ms - (self.parts.ports.clock.monotonic_ms() - self.outcomes.started_ms)
@@ -300,10 +318,10 @@ class GetOperation(GetTally):
 
     def _merge(self) -> Record | None:
         """Merge all answers, and set `merged` and `digest`. Raises `_Unreadable`."""
-        digests = self.present_digests()
+        digests = self.tally.present_digests()
         if len(digests) == 1:
             self.digest = digests[0]
-            self.merged = self.bodies[self.digest]
+            self.merged = self.tally.bodies[self.digest]
             return self._decode(self.digest)
         storage = self.parts.storage
         record: Record | None = None
@@ -323,7 +341,7 @@ class GetOperation(GetTally):
         return record
 
     def _decode(self, digest: int) -> Record | None:
-        body = self.bodies[digest]
+        body = self.tally.bodies[digest]
         try:
             return self.parts.storage.values.decode(self.key, body) if body else None
         except msgspec.DecodeError as error:
@@ -333,31 +351,30 @@ class GetOperation(GetTally):
         """Continue as if the members that sent the unreadable record with this digest had failed."""
         self.parts.ports.count("records_unreadable")
         verdict = WAIT
-        for member in self.pass_over(digest):
+        for member in self.tally.pass_over(digest):
             if verdict == ASK_ANOTHER:
-                self._ask(self.take_unasked(), True)
+                self._ask(self.tally.take_unasked(), True)
             if verdict != FAIL:
-                verdict = self.on_failed(member)
+                verdict = self.tally.on_failed(member)
         return self._finish() if verdict == DONE else verdict
 
     def _conclude(self, record: Record | None) -> int:
-        """Reply with the live siblings of the merged record, and with a context that covers them."""
+        """Reply with the merged record."""
         if record is not None and self.bucket.shows_one:
             record = self.parts.storage.values.resolved(record)
-        siblings = [] if record is None else live_siblings(record, self.parts.ports.clock.wall_ms())
-        return self._answer(GetResult(context_of(record, key_hash(self.key)), siblings))
+        return self._answer(live_result(self.key, record, self.parts.ports.clock.wall_ms()))
 
     def _answer(self, result: GetResult) -> int:
-        if self.incomplete and not result.found and not self.proves_absence():
-            return self.hear_more()
+        if self.tally.incomplete and not result.found and not self.tally.proves_absence():
+            return self.tally.hear_more()
         self.answered = True
         self._note_latency()
         self.parts.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
-        behind = self.behind(self.digest)
+        behind = self.tally.behind(self.digest)
         if behind:
             self._repair(behind)
-        if self.id and not self.awaited:
+        if self.id and not self.tally.awaited:
             self.parts.peers.requests.close(self.id)
         return DONE
 
@@ -366,19 +383,21 @@ class GetOperation(GetTally):
         parts = self.parts
         if self.id:
             parts.peers.requests.close(self.id)
-        answered = [member for member in self.answers if member not in self.incomplete]
+        answered = [member for member in self.tally.answers if member not in self.tally.incomplete]
         left_ms, replicas = int(self._remaining_ms()), self.placement.read_replicas
-        pending = self.awaited + self.unasked if left_ms > 0 else self.unasked
-        blameless = answered + [one for one in pending if parts.peers.usable(one) and one not in self.incomplete]
+        pending = self.tally.awaited + self.tally.unasked if left_ms > 0 else self.tally.unasked
+        blameless = answered + [one for one in pending if parts.peers.usable(one) and one not in self.tally.incomplete]
         missing = [member for member in replicas if member not in blameless]
-        message = f"{len(answered)} of {self.needed} replicas answered the read"
-        if len(answered) >= self.needed:
+        message = f"{len(answered)} of {self.tally.needed} replicas answered the read"
+        if len(answered) >= self.tally.needed:
             message = "the replicas hold different versions, and none could send its own in time"
         self._note_latency()
-        failure = parts.peers.shortage(message, missing, self.incomplete, len(replicas) - self.needed_for_absence)
+        failure = parts.peers.shortage(
+            message, missing, self.tally.incomplete, len(replicas) - self.tally.needed_for_absence
+        )
         if self.may_wait and failure.may_pass_within(left_ms):
             _, bucket, key = split_storage_key(self.key)
-            request = GetRequest(bucket, key, self.needed, left_ms - failure.retry_after_ms)
+            request = GetRequest(bucket, key, self.tally.needed, left_ms - failure.retry_after_ms)
             parts.ports.scheduler.call_later(failure.retry_after_ms, partial(self.restart, request, self.reply))
         else:
             self.reply(parts.load.get_failed(failure))
@@ -397,12 +416,12 @@ class GetOperation(GetTally):
         self._abandon()
         parts.ports.count("requests_begun_again")
         _, bucket, key = split_storage_key(self.key)
-        r = parts.view.bucket(bucket).r_again(self.needed, self.bucket)
+        r = parts.view.bucket(bucket).r_again(self.tally.needed, self.bucket)
         self.restart(GetRequest(bucket, key, r, max(1, int(self._remaining_ms()))), self.reply)
 
     def _abandon(self) -> None:
         """End this operation without a reply."""
-        self.answered = self.decided = True
+        self.answered = self.tally.decided = True
         self.parts.peers.requests.close(self.id)
         self._release()
 
@@ -418,7 +437,7 @@ class GetOperation(GetTally):
         if self.outcomes.weight:
             load, now_ms = self.parts.load, self.parts.ports.clock.monotonic_ms()
             latency_ms = now_ms - self.outcomes.started_ms
-            load.on_answered(latency_ms, now_ms, self.awaited)
+            load.on_answered(latency_ms, now_ms, self.tally.awaited)
             load.measures.get_latency.record(latency_ms, self.outcomes.weight)
             if self.id:
                 load.read_latency.observe(latency_ms)
@@ -426,10 +445,10 @@ class GetOperation(GetTally):
     # --- Read repair ---
 
     def _on_late_answer(self, member: int) -> None:
-        digest = self.answers.get(member)
+        digest = self.tally.answers.get(member)
         if digest is not None and digest != self.digest and self.merged:
             self._repair([member])
-        if not self.awaited:
+        if not self.tally.awaited:
             self.parts.peers.requests.close(self.id)
 
     def _repair(self, behind: list[int]) -> None:

@@ -63,7 +63,7 @@ class GetTally:
             self.digests.append(digest)
         if body:
             self.bodies[digest] = body
-        return self._verdict()
+        return self.verdict()
 
     def on_incomplete(self, member: int, digest: int, body: bytes) -> int:
         """Handle a bootstrapping replica's answer. It counts only as a last resort, so other members are tried
@@ -87,7 +87,7 @@ class GetTally:
         if self.decided:
             return WAIT
         if len(self.answers) + len(self.awaited) >= self.needed:
-            return self._verdict()
+            return self.verdict()
         if self.unasked:
             return ASK_ANOTHER
         self.decided = True
@@ -142,7 +142,7 @@ class GetTally:
             return []
         return [member for member, answered in self.answers.items() if answered != digest]
 
-    def _verdict(self) -> int:
+    def verdict(self) -> int:
         if self.decided or len(self.answers) < self.needed:
             return WAIT
         for digest in self.present_digests():

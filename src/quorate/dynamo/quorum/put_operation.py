@@ -45,7 +45,7 @@ class NewRecord:
         self.flags = bucket.flags
 
 
-class PutOperation(PutTally):
+class PutOperation:
     """A running put. `PutTally` counts acknowledgements, and this class sends the messages and the reply."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply,)
@@ -62,13 +62,13 @@ class PutOperation(PutTally):
         outcomes: RequestOutcomes | None = None,
     ) -> None:
         """`reply` gets `result` if the put succeeds."""
-        super().__init__(w, parts.ports.number, plan.targets)
+        self.tally: Final = PutTally(w, parts.ports.number, plan.targets)
         self.parts, self.plan, self.timeout_ms, self.result, self.reply = parts, plan, timeout_ms, result, reply
         self.bucket, self.placement, self.key = record.bucket, record.placement, record.key
         self.body, self.previous_digest, self.flags = record.body, record.previous_digest, record.flags
         self.hinted = plan.hinted.copy()
         """Maps each fallback to the replica that it stands in for."""
-        self.joint = self._joint_tally() if record.placement.sides else None
+        self.tally.joint = self._joint_tally() if record.placement.sides else None
         self.version = parts.view.version
         self.covered: list[int] = []
         """The replicas that have acknowledged, directly or through a fallback. Tracked only if fallbacks are used."""
@@ -93,7 +93,20 @@ class PutOperation(PutTally):
         asked = {member: self._replica_of(member) for member in self.plan.targets}
         asked[self.parts.ports.number] = self.plan.own_replica
         gone = () if self.plan.strict else self.plan.replicas_without_fallback
-        return JointPutTally(self.bucket.needed(self.needed, self.placement), self.placement.sides, asked, gone)
+        return JointPutTally(self.bucket.needed(self.tally.needed, self.placement), self.placement.sides, asked, gone)
+
+    def take_over(self, version: int, acknowledged: list[int]) -> None:
+        """Continue this put outside the batch that it began in. If it already has its quorum, the batch has replied for
+        it."""
+        table = self.parts.peers.requests
+        table.close(self.id)  # Cancel the timer of that id. The batch sets another.
+        self.id, self.version = table.add(self), version
+        if acknowledged:
+            self.sent = self.committed = True
+        for member in acknowledged:
+            self.tally.on_acknowledged(member)
+        if self.tally.decided:
+            self.parts.load.in_flight -= 1
 
     # --- The local write ---
 
@@ -132,8 +145,8 @@ class PutOperation(PutTally):
         If it were sent earlier, this node could crash, forget the version, and give it to another write.
         """
         if not written:
-            for member in self.awaited.copy():
-                self._act_on(self.on_failed(member))
+            for member in self.tally.awaited.copy():
+                self._act_on(self.tally.on_failed(member))
         elif self.body:  # An empty body means that the put has timed out, and has left hints for the replicas.
             self.sent = True
             self._send()
@@ -145,7 +158,7 @@ class PutOperation(PutTally):
             self.successor.on_earlier_commit(durable)
             return
         own = self.parts.ports.number
-        self._act_on(self._count_copy(own, self.plan.own_replica) if durable else self.on_failed(own))
+        self._act_on(self._count_copy(own, self.plan.own_replica) if durable else self.tally.on_failed(own))
 
     def on_earlier_commit(self, durable: bool) -> None:
         """Count the local write made before the ring changed, but only if this node is still a replica."""
@@ -153,8 +166,8 @@ class PutOperation(PutTally):
 
     def refuse(self, failure: Failure) -> None:
         """Fail the put before anything was stored or sent."""
-        self.decided = True
-        self.awaited.clear()
+        self.tally.decided = True
+        self.tally.awaited.clear()
         self._answer(failure, ())
         self._close()
 
@@ -179,7 +192,7 @@ class PutOperation(PutTally):
 
     def on_reply(self, member: int, message: PeerReply) -> None:
         self.outcomes.answered(member)
-        if member in self.awaited:
+        if member in self.tally.awaited:
             self._on_status(member, message.status, message)
 
     def _on_status(self, member: int, status: int, message: PeerReply) -> None:
@@ -188,7 +201,7 @@ class PutOperation(PutTally):
         elif status == _OVERLOADED:
             # Retries after an overload are rationed. Otherwise the load that one node sheds would overload the next.
             self._on_lost(member, self.parts.load.retries.take())
-        elif status == _STALE_RING and not self.decided:
+        elif status == _STALE_RING and not self.tally.decided:
             self.parts.rings.when_newer(self.version, self._restart)
         else:
             self._on_lost(member)
@@ -204,16 +217,18 @@ class PutOperation(PutTally):
         """
         if self.hinted or self.plan.own_replica != self.parts.ports.number:
             if replica in self.covered:
-                return self.on_failed(member)
+                return self.tally.on_failed(member)
             self.covered.append(replica)
-        return self.on_acknowledged(member)
+        return self.tally.on_acknowledged(member)
 
     def on_disconnected(self, member: int) -> None:
         self._on_lost(member)
 
     def owed(self) -> Iterable[tuple[int, float]]:
         own = self.parts.ports.number
-        return [(member, self.outcomes.asked_ms(member)) for member in self.awaited if member != own and self.sent]
+        return [
+            (member, self.outcomes.asked_ms(member)) for member in self.tally.awaited if member != own and self.sent
+        ]
 
     def on_silent(self, member: int) -> None:
         """Keep waiting for a replica that stops responding: it may return soon, and the others can still reach W."""
@@ -223,7 +238,7 @@ class PutOperation(PutTally):
         ports = self.parts.ports
         now_ms = ports.clock.monotonic_ms()
         waited_ms = now_ms - self.outcomes.started_ms
-        slow = [member for member in self.awaited if member != ports.number]
+        slow = [member for member in self.tally.awaited if member != ports.number]
         self.outcomes.report_timeouts(slow, now_ms)
         if waited_ms < self.timeout_ms:
             self._on_slow(slow, self.timeout_ms - waited_ms)
@@ -231,13 +246,13 @@ class PutOperation(PutTally):
         self.unhinted += [self._replica_of(member) for member in slow]
         if not self.sent:
             self.unhinted += self.plan.replicas_without_fallback
-        verdict = self.on_deadline()
-        self.awaited.clear()
+        verdict = self.tally.on_deadline()
+        self.tally.awaited.clear()
         self._act_on(verdict, slow)
 
     def _on_slow(self, slow: list[int], left_ms: float) -> None:
         for member in slow:
-            if member in self.placement.write_replicas and not self.decided:
+            if member in self.placement.write_replicas and not self.tally.decided:
                 self._ask_fallback(member, needs_budget=True)
         self.parts.peers.requests.remind(self.id, left_ms)
 
@@ -245,12 +260,12 @@ class PutOperation(PutTally):
 
     def _on_lost(self, member: int, may_replace: bool = True) -> None:
         """Handle a `member` that has refused the write or disconnected. A fallback takes its place if possible."""
-        if member not in self.awaited:
+        if member not in self.tally.awaited:
             return
         replica = self.hinted.pop(member, member)
         if not may_replace or replica == self.parts.ports.number or not self._ask_fallback(replica, member):
             self.unhinted.append(replica)
-        self._act_on(self.on_failed(member))
+        self._act_on(self.tally.on_failed(member))
 
     def _ask_fallback(self, replica: int, instead_of: int = 0, needs_budget: bool = False) -> bool:
         """Send the record to the next fallback, as a hint for `replica`. Returns False if none was asked."""
@@ -259,15 +274,17 @@ class PutOperation(PutTally):
         if replica == self.plan.own_replica or replica in self.covered:
             return False
         peers = self.parts.peers
-        member = next_fallback(peers, self.placement, [*self.awaited, *self.failed, *self.hinted, instead_of])
-        if not member and self.joint is not None and not peers.usable(replica):
-            self._act_on(self.lend(replica))
+        member = next_fallback(
+            peers, self.placement, [*self.tally.awaited, *self.tally.failed, *self.hinted, instead_of]
+        )
+        if not member and self.tally.joint is not None and not peers.usable(replica):
+            self._act_on(self.tally.lend(replica))
         if not member or (needs_budget and not self.parts.load.retries.take()):
             return False
         self.parts.ports.count("writes_to_fallbacks")
         self.outcomes.asked_late(member)
         self.hinted[member] = replica
-        self.await_also(member, replica)
+        self.tally.await_also(member, replica)
         self._send_hinted(member, replica)
         return True
 
@@ -292,19 +309,22 @@ class PutOperation(PutTally):
 
     def _act_on(self, verdict: int, timed_out: list[int] | None = None) -> None:
         """Reply if the tally has decided, and close the operation when no node is awaited any more."""
-        if verdict == WAIT and not self.awaited and not self.decided:
-            verdict = self.on_deadline()  # Fail now: all nodes have answered, but a ring change left fewer than w.
+        if verdict == WAIT and not self.tally.awaited and not self.tally.decided:
+            verdict = (
+                self.tally.on_deadline()
+            )  # Fail now: all nodes have answered, but a ring change left fewer than w.
         if verdict == SUCCEED or self.waits:
             self._on_quorum(timed_out is not None)
         elif verdict == FAIL:
-            text = f"{self.acknowledged} of {self.needed} replicas acknowledged the write, so it may or may not last"
-            missing = [*self.missing(), *(timed_out or ())]
+            copies = f"{self.tally.acknowledged} of {self.tally.needed}"
+            text = f"{copies} replicas acknowledged the write, so it may or may not last"
+            missing = [*self.tally.missing(), *(timed_out or ())]
             self._answer(self.parts.peers.failure("unknown", text, missing), missing)
-        if not self.awaited and not self.waits:
+        if not self.tally.awaited and not self.waits:
             self._close()
 
     def _on_quorum(self, is_deadline: bool) -> None:
-        self._answer(self.result, self.awaited)
+        self._answer(self.result, self.tally.awaited)
 
     def _answer(self, result: PutResult | Failure, awaited: Sequence[int]) -> None:
         load, weight = self.parts.load, self.outcomes.weight
@@ -334,15 +354,15 @@ class PutOperation(PutTally):
 
     def _restart(self) -> None:
         """Send the same record to the replicas of the new ring. Acknowledgements under the old ring do not count."""
-        if not self.decided:
+        if not self.tally.decided:
             self._send_again()
 
     def _send_again(self) -> None:
         parts, left_ms = self.parts, self._left_ms()
         if not self.sent or not self.body or left_ms <= 0:
             return
-        self.on_deadline()  # Mark this attempt as decided, so that late replies cannot answer the client.
-        self.awaited.clear()
+        self.tally.on_deadline()  # Mark this attempt as decided, so that late replies cannot answer the client.
+        self.tally.awaited.clear()
         self.unhinted.clear()
         bucket = parts.view.bucket_of(self.key)
         if reason := self._why_no_restart(bucket):
@@ -355,7 +375,7 @@ class PutOperation(PutTally):
         parts.ports.count("requests_begun_again")
         self._close()
         plan = plan_record(parts.peers, placement, self.plan.strict, placement.stores)
-        successor = self._new_attempt(record, plan, bucket.w_again(self.needed, self.bucket), left_ms)
+        successor = self._new_attempt(record, plan, bucket.w_again(self.tally.needed, self.bucket), left_ms)
         successor.on_written(True)
         if self.committed is None:
             self.successor = successor

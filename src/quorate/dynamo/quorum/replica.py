@@ -120,6 +120,10 @@ class Replica:
     def _may_answer(self, key: bytes) -> bool:
         return self._view.serves
 
+    def awaits_sync(self, key: bytes) -> bool:
+        """True if readers must not see the record of `key` until a running fsync has ended."""
+        return False
+
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
         # If the record does not fit in the send buffer, send a short refusal, so that the coordinator need not time
         # out.

@@ -116,15 +116,15 @@ class RegisterGet(ExtendedGet):
             or storage.registers.doubts(self.key)
             or storage.tails.has_key(self.key)
         ):
-            return self.on_failed(own)
-        return self.on_answer(own, digest, body)
+            return self.tally.on_failed(own)
+        return self.tally.on_answer(own, digest, body)
 
     def _on_slow(self, waited_ms: float, hedge_ms: float, retry_ms: float) -> None:
         """Hand the get to the proposer if one replica has failed to answer and the remaining ones are late."""
-        lacks_vote = len(self.answers) + len(self.awaited) < len(self.placement.read_replicas)
+        lacks_vote = len(self.tally.answers) + len(self.tally.awaited) < len(self.placement.read_replicas)
         silent = self.node.peers.detector.silent
-        are_late = waited_ms >= retry_ms or all(member in silent for member in self.awaited)
-        if lacks_vote and are_late and not self.answered and not self.unasked:
+        are_late = waited_ms >= retry_ms or all(member in silent for member in self.tally.awaited)
+        if lacks_vote and are_late and not self.answered and not self.tally.unasked:
             self._ask_proposer()
         else:
             super()._on_slow(waited_ms, hedge_ms, retry_ms)
@@ -139,7 +139,7 @@ class RegisterGet(ExtendedGet):
             super()._fail()
 
     def _finish(self) -> int:
-        if len(self.digests) > 1 and self.behind(next(iter(self.answers.values()))):
+        if len(self.tally.digests) > 1 and self.tally.behind(next(iter(self.tally.answers.values()))):
             return self._ask_proposer()
         return super()._finish()
 

@@ -20,11 +20,11 @@ from quorate.base.keyspace import split_storage_key
 from quorate.base.steps import Wait
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.quorum.messages import Read, ReadReply
+from quorate.dynamo.quorum.put_batches import BatchedPut, PutBatch
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
-from quorate.node.batches.put_batches import BatchedPut, PutBatch
 from quorate.node.context import NodeContext
 from quorate.node.crdt.messages import ReadAfterPuts
 from quorate.node.crdt.put import ElementPut
@@ -61,7 +61,7 @@ def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | Batche
     puts: list[PutOperation | BatchedPut] = []
     for one in node.peers.requests.pending.values():
         if isinstance(one, PutOperation):
-            if one.key == key and (one.waits or not one.decided):
+            if one.key == key and (one.waits or not one.tally.decided):
                 puts.append(one)
         elif isinstance(one, PutBatch):
             waiting = [put for put in one.requests if put.is_waiting and put.job.key == key]

@@ -395,7 +395,7 @@ class ElementOperation(PendingWrite):
             self._fail(Failure("unavailable", _RING_CHANGED))
         if self._requests and is_same_ring:
             try:
-                self._keep([get.merged] if get.merged else list(get.bodies.values()), get)
+                self._keep([get.merged] if get.merged else list(get.tally.bodies.values()), get)
             except (StorageError, PeerError) as error:
                 self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
 
@@ -411,13 +411,16 @@ class ElementOperation(PendingWrite):
     def _count_answers(self, get: GetOperation) -> None:
         """Check whether a successful read has reached a majority, and whether W nodes hold what it has found."""
         self._is_current = True
-        sides, knowing = [get.placement.read_replicas], [one for one in get.answers if one not in get.incomplete]
-        if self._lease is not None and self._lease.is_held and not are_majorities(sides, get.answers):
+        sides, knowing = (
+            [get.placement.read_replicas],
+            [one for one in get.tally.answers if one not in get.tally.incomplete],
+        )
+        if self._lease is not None and self._lease.is_held and not are_majorities(sides, get.tally.answers):
             # A fallback has answered in place of a replica, so the read may have missed the last lease holder's write.
             self._lease.invalidate()
         elif not are_majorities(sides, knowing):
             self._lose_majority()
-        if len(get.answers) >= self._w() and not get.behind(get.digest):
+        if len(get.tally.answers) >= self._w() and not get.tally.behind(get.digest):
             self._replicated_digest = get.digest if get.placement.coordinates else NO_PREVIOUS
 
     def _keep(self, bodies: list[bytes], get: GetOperation) -> None:
@@ -426,7 +429,7 @@ class ElementOperation(PendingWrite):
         for body in filter(None, bodies):
             if not get.placement.coordinates:
                 self._read_records.append(record_of_peer(body))
-            elif get.answers.get(self._node.ports.number) != get.digest or not get.merged:
+            elif get.tally.answers.get(self._node.ports.number) != get.digest or not get.merged:
                 records.merge(self._key, body, get.bucket.last_write_wins, False, no_waiter, None)
 
     def _left_ms(self) -> int:

@@ -88,10 +88,10 @@ class ElementPut(ExtendedPut):
         if not isinstance(forwarder, Forwarder) or type(request.outcome) is Failure:
             return
         is_plain = (
-            self.witnesses is None and self.joint is None and not (self.uncertain_copies or self._regions_awaited)
+            self.witnesses is None and self.tally.joint is None and not (self.uncertain_copies or self._regions_awaited)
         )
         is_stored_first = self.plan.own_replica == self.node.ports.number and not self.bucket.synced
-        is_last = self.needed == 2 and forwarder.member in self.plan.direct and not self.element_coordinator
+        is_last = self.tally.needed == 2 and forwarder.member in self.plan.direct and not self.element_coordinator
         if is_plain and is_stored_first and is_last:
             self._early = (forwarder, PutResult(self.result.context, self.result.siblings, request.outcome))
 

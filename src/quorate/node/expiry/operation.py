@@ -102,7 +102,7 @@ class ExpiryOperation:
         if not get.merged or node.view.version != get.version:
             return None
         record, found = decode_record(get.merged), ExpiryResult(read.siblings, read.collection)
-        if all(one in get.incomplete for one in get.answers) and self._needs_replica(record):
+        if all(one in get.tally.incomplete for one in get.tally.answers) and self._needs_replica(record):
             return lacks_replica(node, get.placement)
         if has_names(record.elements):
             lease.release()  # The key's coordinator takes its own lease for this write.
@@ -123,7 +123,7 @@ class ExpiryOperation:
         if lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1
         get = self._node.new_get(bucket, placement, key, r, self._left_ms())
-        get.needed_for_absence = min(r, bucket.properties.r_before_write)
+        get.tally.needed_for_absence = min(r, bucket.properties.r_before_write)
         return get
 
     def _needs_replica(self, record: Record) -> bool:

@@ -139,7 +139,7 @@ class FirstRegionSession:
         get = node.new_get(node.view.bucket_of(self._key), placement, self._key, r, self._left_ms())
         get.is_far = own not in side
         result: GetResult | Failure = await Wait(get.start)
-        knowing = [member for member in get.answers if member not in get.incomplete]
+        knowing = [member for member in get.tally.answers if member not in get.tally.incomplete]
         is_current = not isinstance(result, Failure) and get.version == node.view.version
         return get.merged if is_current and are_majorities([side], knowing) else None
 

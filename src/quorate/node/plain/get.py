@@ -8,7 +8,7 @@ from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import WAIT
 from quorate.dynamo.quorum.messages import ReadReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.requests import GetReply, GetResult
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.dynamo.versions.record_types import TOMBSTONE
@@ -70,15 +70,6 @@ class ExtendedGet(GetOperation):
         """The digest of the last record that `_checks_retries` has asked the other members about."""
         self._is_checking = False
 
-    def take_over(self, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
-        """Continue a batched get on its own. The batch has read `body` locally, and has asked `member`."""
-        self.id, self.version, self.reply = self.node.peers.requests.add(self), version, reply
-        own = self.node.ports.number
-        self.unasked = [other for other in self.awaited + self.unasked if other not in (own, member)]
-        self.awaited = [own, member]
-        self.on_answer(own, digest, body)
-        self.node.load.in_flight += 1
-
     def _is_usable(self, member: int, message: ReadReply) -> bool:
         if not super()._is_usable(member, message):
             return False
@@ -88,7 +79,7 @@ class ExtendedGet(GetOperation):
         if record is not None and len(record.siblings) > 1:
             record = self._without_late_retries(record)
             if self._checks_retries(record):
-                self.decided = False
+                self.tally.decided = False
                 return WAIT
         now_ms = self.node.ports.clock.wall_ms()
         return self._answer(
@@ -124,4 +115,4 @@ class ExtendedGet(GetOperation):
     def _on_retries_checked(self, is_complete: bool) -> None:
         self._is_checking = False
         if not self.answered:
-            self._act(self._verdict())
+            self._act(self.tally.verdict())

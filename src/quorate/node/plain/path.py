@@ -10,15 +10,13 @@ from quorate.base.failure import Failure
 from quorate.base.limits import RECORD_BYTES_MAX
 from quorate.base.steps import run
 from quorate.dynamo.quorum.coordinator import refuse_growth
-from quorate.dynamo.quorum.jobs import Get, Put
+from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.store.new_versions import Coordinated
 from quorate.dynamo.store.records import Previous
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
-from quorate.node.batches.get_batches import GetBatches
-from quorate.node.batches.put_batches import BatchedPut, PutBatches
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.context import NodeContext
@@ -40,18 +38,13 @@ _HIDING_LEVEL: Final = 10
 
 
 class PlainPath(Path):
-    """Adds batching, the detection of retries, and `second_round`. Every put here is a `PlainPut`."""
+    """Adds the detection of retries and `second_round`. Every put here is a `PlainPut`."""
 
     def __init__(
         self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
     ) -> None:
         super().__init__(node, live_buckets, lone_writes, requeuer)
         self._paged_puts = PagedPuts(node.storage)
-        self._get_batches, self._put_batches = GetBatches(node), PutBatches(node)
-
-    def _coordinate_get(self, get: Get) -> None:
-        if not self._get_batches.take(get):
-            super()._coordinate_get(get)
 
     def _has_caught_up(self, put: Put) -> bool:
         return cast(PlainPut, put).has_caught_up
@@ -141,11 +134,10 @@ class PlainPath(Path):
 
         select(self.node, error, ends_ms, again)
 
-    def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated) -> None:
-        """Store and send the new record: in a batch, or with an operation of its own."""
+    def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated, flags: int) -> None:
+        """Replicate as the paper does, unless the put needs more than any w acknowledgements."""
         node, request, placement, key = self.node, put.request, put.placement, put.key
         result, body, marker, previous_digest, replaces_all = made
-        flags = put.bucket.flags
         if replaces_all:
             flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS
         if request.operation and placement.coordinates:
@@ -154,8 +146,8 @@ class PlainPath(Path):
             node.storage.deduplication.note(key, found[0], decode_record(body))
         witnesses = cast(PlainPut, put).witnesses if replaces_all else None
         uncertain, replaces_elements = replaces_all and node.bootstrap.may_lack_writes(key), _holds_elements(found[0])
-        if witnesses is None and not uncertain and not replaces_elements and self._put_batches.takes(put, plan, body):
-            self._put_batches.add(BatchedPut(put, plan, body, flags, previous_digest, result), marker, found[2])
+        if witnesses is None and not uncertain and not replaces_elements:
+            super()._replicate(put, plan, found, made, flags)
             return
         record = NewRecord(put.bucket, placement, key, body, previous_digest)
         record.flags = flags

@@ -93,19 +93,6 @@ class ExtendedPut(PutOperation):
         self._regions_awaited = len(record.placement.far) if record.bucket.every_region else 0
         self._regions_missed = 0
 
-    def take_over(self, version: int, acknowledged: list[int]) -> None:
-        """Continue this put outside the batch that it began in. If it already has its quorum, the batch has replied for
-        it."""
-        table = self.node.peers.requests
-        table.close(self.id)  # Cancel the timer of that id. The batch sets another.
-        self.id, self.version = table.add(self), version
-        if acknowledged:
-            self.sent = self.committed = True
-        for member in acknowledged:
-            self.on_acknowledged(member)
-        if self.decided:
-            self.node.load.in_flight -= 1
-
     def _send(self) -> None:
         super()._send()
         if self.placement.far:
@@ -151,14 +138,14 @@ class ExtendedPut(PutOperation):
             return
         lacks_witnesses = self.witnesses is not None and not self.witnesses.suffice()
         self.waits = (lacks_witnesses or self.uncertain_copies > 0) and self._awaits_replica(lacks_witnesses)
-        if self.element_coordinator and self.element_coordinator in self.awaited:
+        if self.element_coordinator and self.element_coordinator in self.tally.awaited:
             self.waits = True
         if self.waits:
             return
         is_unknown = lacks_witnesses or (bool(self.conflicts) and not self._may_repeat())
         if self.conflicts and not is_unknown:
             body, left_ms = self.body, self._left_ms()
-            self.awaited.clear()
+            self.tally.awaited.clear()
             self.node.load.in_flight -= 1
             self._close()
             self._begin_second_round(body, left_ms)
@@ -172,7 +159,7 @@ class ExtendedPut(PutOperation):
             self.waits = self._is_paused = True
             self.node.ports.scheduler.call_later(CATCH_UP_PAUSE_MS, self._send_again)
         else:
-            self._answer(self.result if is_done else self._unknown(), self.awaited)
+            self._answer(self.result if is_done else self._unknown(), self.tally.awaited)
 
     def _may_repeat(self) -> bool:
         """True if a second round may follow."""
@@ -186,7 +173,7 @@ class ExtendedPut(PutOperation):
         node, write_replicas = self.node, self.placement.write_replicas
         return any(
             member in write_replicas and member != node.ports.number and (even_suspected or node.peers.usable(member))
-            for member in self.awaited
+            for member in self.tally.awaited
         )
 
     def _is_complete(self) -> bool:
@@ -195,14 +182,14 @@ class ExtendedPut(PutOperation):
             return False
         if not self.uncertain_copies or not self.plan.strict:
             return True
-        certain = self.acknowledged - self.uncertain_copies
-        return not self.placement.sides and certain > len(self.placement.write_replicas) - self.needed
+        certain = self.tally.acknowledged - self.uncertain_copies
+        return not self.placement.sides and certain > len(self.placement.write_replicas) - self.tally.needed
 
     def _unknown(self) -> Failure:
         text = "the write is stored; only nodes that are out of reach know whether it has replaced what was there"
         if self._regions_awaited or self._regions_missed:
             text = "the write is stored in this region, and other regions get it when they can be reached"
-        return self.node.peers.failure("unknown", text, self.failed)
+        return self.node.peers.failure("unknown", text, self.tally.failed)
 
     def _why_no_restart(self, bucket: BucketView) -> str:
         if self.node.view.is_retired(self.key):

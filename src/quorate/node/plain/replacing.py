@@ -79,7 +79,7 @@ class ReplacingPut(ExtendedPut):
                 fail(_TOO_LATE)
             elif waiting:
                 first = (body, reported, reset)
-                begin_second_round(node, self.key, first, self.needed, rest_ms, self.plan.strict, waiting.pop())
+                begin_second_round(node, self.key, first, self.tally.needed, rest_ms, self.plan.strict, waiting.pop())
 
         if not copies or left_ms <= 0:
             go_on(None, left_ms)

@@ -99,8 +99,8 @@ async def _read_near(node: NodeContext, put: Put, timeout_ms: int) -> _Found:
     get = node.new_get(put.bucket, put.placement, put.key, r, timeout_ms)
     result: GetResult | Failure = await Wait(get.start)
     # The get can fail although enough replicas answered (for example, bootstrapping ones), so count the answers.
-    too_few = isinstance(result, Failure) and len(get.answers) < r
-    return [get.merged] if get.merged else [], list(filter(usable, get.awaited)) if too_few else []
+    too_few = isinstance(result, Failure) and len(get.tally.answers) < r
+    return [get.merged] if get.merged else [], list(filter(usable, get.tally.awaited)) if too_few else []
 
 
 async def _read_far(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _Found:

@@ -94,8 +94,8 @@ def a_fallback_counts_beside_its_home(patches: Patches) -> None:
 )
 def an_acknowledgement_that_comes_twice_counts_twice(patches: Patches) -> None:
     def on_reply(self: Any, member: int, message: Any) -> None:
-        if message.status == Status.OK and member not in self.awaited and not self.decided:
-            self.awaited.append(member)
+        if message.status == Status.OK and member not in self.tally.awaited and not self.tally.decided:
+            self.tally.awaited.append(member)
             self.covered.clear()
         genuine(self, member, message)
 
@@ -122,7 +122,7 @@ def nobody_looks_at_the_clock(patches: Patches) -> None:
 def answers_come_twice(patches: Patches) -> None:
     def on_committed(self: Any, durable: bool) -> None:
         genuine(self, durable)
-        if self.decided:
+        if self.tally.decided:
             self.reply(self.result)
 
     genuine = patches.replace(PutOperation, "on_committed", on_committed)

@@ -7,12 +7,12 @@ from copy import copy
 from typing import Any
 
 from quorate.base.errors import DamagedRecord
+from quorate.dynamo.quorum.batch_replica import BatchReplica
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import GetTally
 from quorate.dynamo.store import bootstrap, records
 from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.dynamo.store.records import RecordStore
-from quorate.node.batches.batch_replica import BatchReplica
 from quorate.node.listing import scanner
 from quorate.node.repair import streamer
 from quorate.node.versions import results
@@ -70,7 +70,7 @@ def digests_that_differ_are_not_looked_into(patches: Patches) -> None:
                 self.answers[member] = next(iter(self.answers.values()))
         return genuine(self)
 
-    genuine = patches.replace(GetTally, "_verdict", verdict)
+    genuine = patches.replace(GetTally, "verdict", verdict)
 
 
 @mutant("A replica confirms every digest in a batch of reads.", ("R", "Q"))

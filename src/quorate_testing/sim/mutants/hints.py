@@ -61,7 +61,7 @@ def hints_wait_for_a_connection(patches: Patches) -> None:
 
 @mutant("A fallback counts towards w, but is sent nothing.", ("W",))
 def a_put_keeps_no_hint_for_whom_it_misses(patches: Patches) -> None:
-    patches.replace(PutOperation, "_send_hinted", lambda self, member, home: self.on_acknowledged(member))
+    patches.replace(PutOperation, "_send_hinted", lambda self, member, home: self.tally.on_acknowledged(member))
 
 
 @mutant("A second write for the same hint is lost.", ("W", "hint", "D"))

@@ -10,9 +10,9 @@ import pytest
 
 from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, ReadReply, Write
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.batches.messages import WriteBatch
 from quorate.node.crdt.changes import REMOVE_SEEN
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.expiry.key_epochs import holds_values

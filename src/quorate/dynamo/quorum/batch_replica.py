@@ -1,7 +1,7 @@
 """A replica's handling of batched reads and writes (`batch`). One reply confirms all the requests that simply succeed.
 
-Any other request goes to `node.replica` as a single `Read` or `Write`, in order, and gets its own reply. The batch's
-reply lists it as *apart*. So only `node.replica` deals with refusals, merges and waiting for a ring.
+Any other request goes to `replica` as a single `Read` or `Write`, in order, and gets its own reply. The batch's
+reply lists it as *apart*. So only `replica` deals with refusals, merges and waiting for a ring.
 """
 
 from __future__ import annotations
@@ -10,12 +10,13 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import is_storage_key
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum.batch_messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
 from quorate.dynamo.quorum.messages import Read, Write
+from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_REGISTER
 from quorate.net.dispatch import Handler
 from quorate.net.messages import ABSENT_DIGEST, Status
-from quorate.node.batches.messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
-from quorate.node.context import NodeContext
 
 _OK: Final = int(Status.OK)
 _FENCED: Final = int(Status.FENCED)
@@ -24,14 +25,15 @@ _FENCED: Final = int(Status.FENCED)
 class BatchReplica:
     """Handlers of `ReadBatch` and `WriteBatch`."""
 
-    def __init__(self, node: NodeContext) -> None:
-        self._send = node.ports.transport.send
-        self._read_only_mode = node.read_only_mode
-        self._view = node.view
-        self._dispatch = node.peers.dispatch
-        self._storage = node.storage
-        self._bootstrap = node.bootstrap
-        self._partitions = node.view.ring.partitions
+    def __init__(self, parts: Parts, replica: Replica) -> None:
+        self._replica = replica
+        self._send = parts.ports.transport.send
+        self._read_only_mode = parts.read_only_mode
+        self._view = parts.view
+        self._dispatch = parts.peers.dispatch
+        self._storage = parts.storage
+        self._bootstrap = parts.bootstrap
+        self._partitions = parts.view.ring.partitions
 
     def handlers(self) -> dict[type, Handler]:
         on_reply = self._dispatch.on_reply
@@ -58,7 +60,7 @@ class BatchReplica:
     def _holds(self, key: bytes, digest: int) -> bool:
         """True if the local record of `key` has this digest. False if this replica may lack writes to the key, or is
         still syncing the record to disk."""
-        if self._bootstrap.may_lack_writes(key) or key in self._storage.registers.syncing:
+        if self._bootstrap.may_lack_writes(key) or self._replica.awaits_sync(key):
             return False
         try:
             stored = self._storage.records.read_written(key)

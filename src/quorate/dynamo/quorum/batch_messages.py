@@ -27,6 +27,8 @@ BATCHED_RECORD_BYTES_MAX: Final = 8 * KIB
 """A request with a larger record is not batched."""
 _BatchId = Annotated[int, Meta(ge=0, le=COUNT_MAX - BATCH_REQUESTS_MAX)]
 """A batch's id. Its requests use the ids that follow, so those must be in range too."""
+_Apart = Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
+"""The positions in a batch of the requests that get their own replies. The batch's status applies to all others."""
 
 
 class ReadBatch(PeerRequest, frozen=True, tag=190):
@@ -54,18 +56,17 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
         return LIGHT_BYTES + weigh_writes(self.writes)
 
 
-class _BatchReply(PeerReply, frozen=True):
-    apart: Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
-    """The positions in the batch of the requests that get their own replies. `status` applies to all others."""
-
-
-class ReadBatchReply(_BatchReply, frozen=True, tag=192):
+class ReadBatchReply(PeerReply, frozen=True, tag=192):
     """With `Status.OK`, the replica confirms the digests of all reads except those in `apart`."""
+
+    apart: _Apart
 
     is_light = True
 
 
-class WriteBatchReply(_BatchReply, frozen=True, tag=193):
+class WriteBatchReply(PeerReply, frozen=True, tag=193):
     """With `Status.OK`, the replica has stored all records except those in `apart`."""
+
+    apart: _Apart
 
     is_light = True

@@ -11,17 +11,15 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import StorageError
+from quorate.dynamo.quorum.batch import Batch, Batched
+from quorate.dynamo.quorum.batch_messages import BATCHED_RECORD_BYTES_MAX, ReadBatch
 from quorate.dynamo.quorum.get_operation import outcome_of
 from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
+from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import ABSENT_DIGEST, Status
-from quorate.node.batches.batch import Batch, Batched
-from quorate.node.batches.messages import BATCHED_RECORD_BYTES_MAX, ReadBatch
-from quorate.node.context import NodeContext
-from quorate.node.plain.get import ExtendedGet, result_of, without_unread
-from quorate.node.retries.deduplication import attempts_in_doubt
 
 _R: Final = 2
 _OK: Final = int(Status.OK)
@@ -37,11 +35,11 @@ class BatchedGet(Batched):
         self.digest = ABSENT_DIGEST
         self.body = b""
         self.record: Record | None = None
-        self.is_one_string = False
+        self.is_one_value = False
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
         job = self.job
-        get = ExtendedGet(batch.node, job.bucket, job.placement, job.key, _R, job.timeout_ms, outcomes)
+        get = batch.operations.new_get(job.bucket, job.placement, job.key, _R, job.timeout_ms, outcomes)
         get.may_wait = not job.is_forwarded
         get.take_over(batch.version, batch.member, self.digest, self.body, self.reply)
         return get.id
@@ -49,32 +47,27 @@ class BatchedGet(Batched):
     def as_reply(self, status: int) -> ReadReply | WriteReply:
         return ReadReply(self.number, _ABSENT if status == _OK and not self.body else status, self.digest)
 
-    def answer(self, node: NodeContext, now_ms: int) -> None:
-        result = result_of(self.record, self.job.key, now_ms, False)
-        # Fast path: the record has a single plain value, which has not expired.
-        if self.is_one_string and result.siblings:
-            node.load.measures.gets["ok"] += 1
-        else:
-            result = without_unread(node, self.job.key, self.record, result, now_ms)
-            node.load.measures.gets[outcome_of(result)] += 1
+    def answer(self, operations: Operations, now_ms: int) -> None:
+        result = operations.batched_result(self.job.key, self.record, self.is_one_value, now_ms)
+        operations.parts.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
 
 
 class GetBatch(Batch):
-    def __init__(self, node: NodeContext, member: int) -> None:
-        super().__init__(node, True, member)
+    def __init__(self, operations: Operations, member: int) -> None:
+        super().__init__(operations, True, member)
         self.reads: list[tuple[bytes, int]] = []
         self.timeout_ms = 0
         """The longest time limit among the batch's gets."""
-        detector = node.peers.detector
+        detector = self.parts.peers.detector
         self.is_preferred = not (
             member in detector.farther or member in detector.silent or member in detector.bootstrapping
         )
         """True if no replica would be a better choice than `member`, so that any get of its keys may join."""
 
     def start(self) -> None:
-        node = self.node
-        hedge_ms = min(node.load.read_latency.estimate_ms, node.ports.options.retry_ms)
+        parts = self.parts
+        hedge_ms = min(parts.load.read_latency.estimate_ms, parts.ports.options.retry_ms)
         self.open(hedge_ms)
         self.send(ReadBatch(self.id, self.timeout_ms, self.version, self.reads))
 
@@ -82,29 +75,30 @@ class GetBatch(Batch):
 class GetBatches:
     """Collects the gets of one iteration of the event loop."""
 
-    def __init__(self, node: NodeContext) -> None:
-        self._node = node
+    def __init__(self, operations: Operations) -> None:
+        self._operations = operations
+        self._parts = parts = operations.parts
         self._batches: list[GetBatch] = []
         self._by_member: dict[int, GetBatch] = {}
         """Each peer's latest batch in `_batches`."""
-        self._turn = 0
+        self._rotation = 0
         self._count = self._count_before = 0
         """The number of gets in this iteration, and in the last one that had any. Gets are batched unless both are
         low."""
-        self._requests_min = node.ports.options.batch_requests_min
-        self._timeout_min_ms = int(node.ports.options.retry_ms)
+        self._requests_min = parts.ports.options.batch_requests_min
+        self._timeout_min_ms = int(parts.ports.options.retry_ms)
 
     def take(self, job: Get) -> bool:
         """Add a get to a batch. Returns False if it needs its own operation."""
-        node, placement, key, timeout_ms = self._node, job.placement, job.key, job.timeout_ms
+        parts, placement, key, timeout_ms = self._parts, job.placement, job.key, job.timeout_ms
         if job.r != _R:
             return False
         if not self._count:
-            node.ports.scheduler.call_soon(self._end_turn)
+            parts.ports.scheduler.call_soon(self._end_iteration)
         self._count += 1
         if self._count < self._requests_min and self._count_before < self._requests_min:
             return False
-        if timeout_ms <= self._timeout_min_ms or node.bootstrap.may_lack_writes(key):
+        if timeout_ms <= self._timeout_min_ms or parts.bootstrap.may_lack_writes(key):
             return False
         get = BatchedGet(job)
         if not self._read_here(get):
@@ -120,40 +114,40 @@ class GetBatches:
     def _read_here(self, get: BatchedGet) -> bool:
         """Load the local record into `get`. Returns False if it is large or unreadable, or its siblings need
         resolving."""
-        records = self._node.storage.records
+        records = self._parts.storage.records
         try:
             stored = records.read_written(get.job.key)
             if stored is None:
                 return True
             if len(stored[2]) > BATCHED_RECORD_BYTES_MAX:
                 return False
-            record = self._node.storage.decoded.decode(get.job.key, stored[2])
+            record = self._parts.storage.values.decode(get.job.key, stored[2])
         except (StorageError, msgspec.DecodeError):
             return False
         get.digest, get.body, get.record = stored[0], stored[2], record
         count = len(record.siblings)
-        get.is_one_string = count == 1 and not record.elements
-        return count < 2 or not (get.job.bucket.shows_one or attempts_in_doubt(record))
+        get.is_one_value = count == 1 and not record.elements
+        return count < 2 or not self._operations.must_resolve(get.job.bucket, record)
 
     def _batch_for(self, others: tuple[int, ...]) -> GetBatch | None:
         """Choose a replica among `others`, and return this iteration's batch for it; None if no replica is usable."""
-        peers = self._node.peers
+        peers = self._parts.peers
         for member in others:
             batch = self._by_member.get(member)
             if batch is not None and batch.is_preferred and batch.has_room():
                 return batch
-        self._turn = self._turn or peers.requests.next_rotation()
-        members = peers.nearest_first(others, self._turn)
+        self._rotation = self._rotation or peers.requests.next_rotation()
+        members = peers.nearest_first(others, self._rotation)
         if not members or not peers.usable(members[0]):
             return None
         batch = self._by_member.get(members[0])
         if batch is None or not batch.has_room():
-            batch = self._by_member[members[0]] = GetBatch(self._node, members[0])
+            batch = self._by_member[members[0]] = GetBatch(self._operations, members[0])
             self._batches.append(batch)
         return batch
 
-    def _end_turn(self) -> None:
-        self._count_before, self._count, self._turn = self._count, 0, 0
+    def _end_iteration(self) -> None:
+        self._count_before, self._count, self._rotation = self._count, 0, 0
         if self._batches:
             batches, self._batches, self._by_member = self._batches, [], {}
             for batch in batches:

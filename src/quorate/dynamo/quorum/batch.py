@@ -19,13 +19,14 @@ from typing import Any, ClassVar, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum.batch_messages import BATCH_REQUESTS_MAX, ReadBatchReply, WriteBatchReply
 from quorate.dynamo.quorum.jobs import Job
 from quorate.dynamo.quorum.messages import Conflict, ReadReply, WriteReply
+from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.requests import IdBlock
-from quorate.node.batches.messages import BATCH_REQUESTS_MAX, ReadBatchReply, WriteBatchReply
-from quorate.node.context import NodeContext
 
 _OK: Final = int(Status.OK)
 
@@ -44,7 +45,7 @@ class Batched:
         self.number = 0
         """The id of the request's own operation, or 0 if it has not been separated."""
 
-    def on_confirmed(self, node: NodeContext, member: int) -> None:
+    def on_confirmed(self, parts: Parts, member: int) -> None:
         self.lacking -= 1
 
     def awaited(self) -> Sequence[int]:
@@ -59,7 +60,7 @@ class Batched:
         """Convert a status for a whole batch into the reply that this request's own operation expects."""
         raise NotImplementedError
 
-    def answer(self, node: NodeContext, now_ms: int) -> None:
+    def answer(self, operations: Operations, now_ms: int) -> None:
         """Reply to the client: a quorum has confirmed the request. `now_ms` is Unix time."""
         raise NotImplementedError
 
@@ -69,28 +70,29 @@ class Batch(IdBlock):
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ReadBatchReply, WriteBatchReply, ReadReply, WriteReply, Conflict)
 
-    def __init__(self, node: NodeContext, read: bool, member: int) -> None:
-        self.node = node
+    def __init__(self, operations: Operations, read: bool, member: int) -> None:
+        self.operations = operations
+        self.parts = parts = operations.parts
         self.read = read
         self.member = member
-        self.version = node.view.version
+        self.version = parts.view.version
         self.is_awaited = True
         """True until `member` has answered the batch, or has disconnected."""
         self.requests: list[Batched] = []
         self.admitted = 0
         """The number of requests whose first batch this is."""
-        self.outcomes = RequestOutcomes(node.parts, read, 0)
+        self.outcomes = RequestOutcomes(parts, read, 0)
         self.id = 0
         self._timer: list[int] = []
         """The ids that are due when this batch is. A separated request keeps that time."""
 
     def has_room(self) -> bool:
-        return len(self.requests) < BATCH_REQUESTS_MAX and self.version == self.node.view.version
+        return len(self.requests) < BATCH_REQUESTS_MAX and self.version == self.parts.view.version
 
     def add(self, request: Batched, is_first: bool) -> None:
         """`is_first` is False if `request` is already in another batch."""
         if is_first:
-            load = self.node.load
+            load = self.parts.load
             load.in_flight += 1
             self.admitted += 1
             request.weight = load.observation_weight(self.read)
@@ -99,13 +101,13 @@ class Batch(IdBlock):
 
     def open(self, patience_ms: float) -> None:
         """Enter the request table. Requests that `member` has not confirmed after `patience_ms` are separated."""
-        table = self.node.peers.requests
+        table = self.parts.peers.requests
         self.id, self._timer = table.add_block(self), table.slot(patience_ms)
         self._timer.append(self.id)
 
     def send(self, message: PeerMessage) -> None:
         """Send `message` to the peer. Call this after `open`, and after the local reads or writes."""
-        ports = self.node.ports
+        ports = self.parts.ports
         ports.count("requests_batched", self.admitted)
         is_sent = ports.transport.send(self.member, message)
         try:
@@ -139,11 +141,11 @@ class Batch(IdBlock):
             self.separate_all()
         self.is_awaited = False
         if not apart:  # Otherwise stay until `on_time`, because the individual replies may come later.
-            self.node.peers.requests.close(self.id)
+            self.parts.peers.requests.close(self.id)
         replies, has_confirmed = [], False
         for place, request in enumerate(self.requests):
             if not request.number:
-                request.on_confirmed(self.node, self.member)
+                request.on_confirmed(self.parts, self.member)
                 has_confirmed = True
             elif place not in apart:
                 replies.append(request.as_reply(status))
@@ -156,7 +158,7 @@ class Batch(IdBlock):
                 self._pass_on(reply)
 
     def _pass_on(self, reply: PeerMessage) -> None:
-        dispatch = self.node.peers.dispatch
+        dispatch = self.parts.peers.dispatch
         dispatch.on_reply(self.member, reply, dispatch.reply_age_ms)
 
     def _answer(self) -> None:
@@ -164,8 +166,8 @@ class Batch(IdBlock):
         requests = [request for request in self.requests if request.is_waiting and request.lacking <= 0]
         if not requests:
             return
-        node, weight = self.node, 0
-        load, clock = node.load, node.ports.clock
+        parts, weight = self.parts, 0
+        load, clock = parts.load, parts.ports.clock
         for request in requests:
             request.is_waiting = False
             weight += request.weight
@@ -184,7 +186,7 @@ class Batch(IdBlock):
         failure: Exception | None = None
         for request in requests:
             try:
-                request.answer(node, wall_ms)
+                request.answer(self.operations, wall_ms)
             except Exception as error:
                 failure = error
         if failure is not None:
@@ -195,8 +197,8 @@ class Batch(IdBlock):
         if not request.number:
             if request.is_waiting:
                 request.is_waiting = False
-                self.node.load.in_flight -= 1  # The new operation will count the request itself.
-            self.node.ports.count("requests_separated")
+                self.parts.load.in_flight -= 1  # The new operation will count the request itself.
+            self.parts.ports.count("requests_separated")
             request.number = request.separate(self, self.outcomes.split_off(request.weight))
             self._timer.append(request.number)
         return request.number
@@ -209,9 +211,9 @@ class Batch(IdBlock):
         """Separate all requests if the peer is slow. The batch stays open until they end, to pass late replies on."""
         if self.is_awaited:
             self.separate_all()
-        table = self.node.peers.requests
+        table = self.parts.peers.requests
         if any(request.number in table.pending for request in self.requests):
-            table.remind(self.id, self.node.ports.options.retry_ms)
+            table.remind(self.id, self.parts.ports.options.retry_ms)
         else:
             table.close(self.id)
 
@@ -219,7 +221,7 @@ class Batch(IdBlock):
         if member == self.member and self.is_awaited:
             self.separate_all()
             self.is_awaited = False
-            table = self.node.peers.requests
+            table = self.parts.peers.requests
             table.close(self.id)
             table.on_disconnected(member, [request.number for request in self.requests])
 
@@ -229,5 +231,5 @@ class Batch(IdBlock):
 
     def on_silent(self, member: int) -> None:
         if member == self.member and self.is_awaited:
-            for operation in self.node.peers.requests.operations(self.separate_all()):
+            for operation in self.parts.peers.requests.operations(self.separate_all()):
                 operation.on_silent(member)

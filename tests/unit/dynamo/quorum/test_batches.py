@@ -11,12 +11,8 @@ import pytest
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.messages import Conflict, Read, ReadReply, Write, WriteReply
-from quorate.dynamo.quorum.put_operation import PutOperation
-from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.net.messages import PeerMessage, Status
-from quorate.node.batches.batch import Batch
-from quorate.node.batches.messages import (
+from quorate.dynamo.quorum.batch import Batch
+from quorate.dynamo.quorum.batch_messages import (
     BATCH_REQUESTS_MAX,
     BATCHED_RECORD_BYTES_MAX,
     ReadBatch,
@@ -24,6 +20,10 @@ from quorate.node.batches.messages import (
     WriteBatch,
     WriteBatchReply,
 )
+from quorate.dynamo.quorum.messages import Conflict, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 

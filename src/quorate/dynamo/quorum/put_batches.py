@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, cast
 
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum.batch import Batch, Batched
+from quorate.dynamo.quorum.batch_messages import BATCHED_RECORD_BYTES_MAX, WriteBatch
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
+from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.requests import PutResult
-from quorate.node.batches.batch import Batch, Batched
-from quorate.node.batches.messages import BATCHED_RECORD_BYTES_MAX, WriteBatch
-from quorate.node.context import NodeContext
-from quorate.node.plain.replacing import ReplacingPut
 
 
 class BatchedPut(Batched):
@@ -28,7 +28,6 @@ class BatchedPut(Batched):
         self, put: Put, plan: PutPlan, body: bytes, flags: int, previous_digest: int, result: PutResult
     ) -> None:
         super().__init__(put, put.w)
-        self.w = put.w
         self.reply = put.reply
         self.plan = plan
         self.body = body
@@ -38,34 +37,35 @@ class BatchedPut(Batched):
         self.confirmed: list[int] = []
         """The peers that have stored the record."""
 
-    def on_confirmed(self, node: NodeContext, member: int) -> None:
+    def on_confirmed(self, parts: Parts, member: int) -> None:
         self.lacking -= 1
         self.confirmed.append(member)
         if len(self.confirmed) == len(self.plan.direct):
-            node.load.in_flight_bytes -= len(self.body)
+            parts.load.in_flight_bytes -= len(self.body)
 
     def awaited(self) -> Sequence[int]:
         return [member for member in self.plan.direct if member not in self.confirmed]
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
-        job, node = self.job, batch.node
-        node.load.in_flight_bytes -= len(self.body)
+        job, parts = cast(Put, self.job), batch.parts
+        parts.load.in_flight_bytes -= len(self.body)
         record = NewRecord(job.bucket, job.placement, job.key, self.body, self.previous_digest)
         record.flags = self.flags
-        put = ReplacingPut(node, record, self.plan, self.w, job.timeout_ms, self.result, self.reply, outcomes)
-        put.take_over(batch.version, [node.ports.number, *self.confirmed] if cast(PutBatch, batch).is_written else [])
+        job.reply = self.reply
+        put = batch.operations.new_put(job, record, self.plan, self.result, outcomes)
+        put.take_over(batch.version, [parts.ports.number, *self.confirmed] if cast(PutBatch, batch).is_written else [])
         return put.id
 
     def as_reply(self, status: int) -> ReadReply | WriteReply:
         return WriteReply(self.number, status)
 
-    def answer(self, node: NodeContext, now_ms: int) -> None:
+    def answer(self, operations: Operations, now_ms: int) -> None:
         self.reply(self.result)
 
 
 class PutBatch(Batch):
-    def __init__(self, node: NodeContext, member: int, patience_ms: float) -> None:
-        super().__init__(node, False, member)
+    def __init__(self, operations: Operations, member: int, patience_ms: float) -> None:
+        super().__init__(operations, False, member)
         self.writes: list[object] = []
         """The items of `WriteBatch.writes`. Compiled code would copy a tuple whose type it knows."""
         self.is_written = False
@@ -80,7 +80,7 @@ def _start(batch: PutBatch, written: bool) -> None:
     if written:
         batch.send(WriteBatch(batch.id, batch.version, cast(Any, batch.writes)))
         return
-    table = batch.node.peers.requests
+    table = batch.parts.peers.requests
     table.close(batch.id)
     for operation in table.operations(batch.separate_all()):
         put = cast(PutOperation, operation)
@@ -89,17 +89,18 @@ def _start(batch: PutBatch, written: bool) -> None:
 
 
 class PutBatches:
-    def __init__(self, node: NodeContext) -> None:
-        self._node = node
-        self._commits = node.storage.commits
+    def __init__(self, operations: Operations) -> None:
+        self._operations = operations
+        self._parts = parts = operations.parts
+        self._commits = parts.storage.commits
         self._by_member: dict[int, PutBatch] = {}
         self._commit = -1
         """The number of the commit that the batches in `_by_member` wait for."""
         self._count = self._count_before = 0
         """The number of puts in this commit, and in the last earlier commit with puts. If both are low, no put is
         batched."""
-        self._requests_min = node.ports.options.batch_requests_min
-        self._timeout_min_ms = int(node.ports.options.retry_ms)
+        self._requests_min = parts.ports.options.batch_requests_min
+        self._timeout_min_ms = int(parts.ports.options.retry_ms)
 
     def takes(self, put: Put, plan: PutPlan, body: bytes) -> bool:
         """True if `put` should join a batch. Only call this for a put that needs nothing but w acknowledgements."""
@@ -118,17 +119,17 @@ class PutBatches:
 
     def add(self, put: BatchedPut, marker: int, replaced: int) -> None:
         """Queue the record for the local commit, and add it to batches. See `RecordStore.write` for the arguments."""
-        node, key, timeout_ms = self._node, put.job.key, put.job.timeout_ms
-        node.storage.records.queue(key, put.body, marker, replaced)
+        parts, key, timeout_ms = self._parts, put.job.key, put.job.timeout_ms
+        parts.storage.records.queue(key, put.body, marker, replaced)
         self._follow_commits()
-        node.load.in_flight_bytes += len(put.body)
+        parts.load.in_flight_bytes += len(put.body)
         write: object = (timeout_ms, key, put.body, put.flags, put.previous_digest)
         is_first = True
         for member in put.plan.direct:
             batch = self._by_member.get(member)
             if batch is None or not batch.has_room():
-                patience_ms = node.ports.options.retry_ms + node.peers.patience_ms(put.plan.direct)
-                batch = self._by_member[member] = PutBatch(node, member, patience_ms)
+                patience_ms = parts.ports.options.retry_ms + parts.peers.patience_ms(put.plan.direct)
+                batch = self._by_member[member] = PutBatch(self._operations, member, patience_ms)
                 self._commits.wait(False, _start, batch)
             batch.add(put, is_first)
             batch.writes.append(write)
